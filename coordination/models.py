@@ -6,7 +6,12 @@ from coordination.alerts.tables import AlertDelivery
 from coordination.audit.tables import AuditEntry, AuditHead
 from coordination.caches.observe.records import CacheBucket, CacheRecord
 from coordination.caches.stores.tables import CacheDeadLetter, CacheRemoval, CacheWatermark
-from coordination.celery_outbox.tables import CeleryBroker, CeleryMessage, CeleryWorker
+from coordination.celery_outbox.tables import (
+    CeleryBroker,
+    CeleryMessage,
+    CeleryPurge,
+    CeleryWorker,
+)
 from coordination.consensus.stores.tables import AcceptorCell, ConsensusSeat, RegisterRow
 from coordination.counters.observe.records import CounterRecord, CounterWatch
 from coordination.counters.stores.tables import (
@@ -97,6 +102,7 @@ __all__ = [
     "CacheWatermark",
     "CeleryBroker",
     "CeleryMessage",
+    "CeleryPurge",
     "CeleryWorker",
     "CommitCount",
     "CommitRecord",

@@ -11,7 +11,9 @@ from coordination.connections.django_db import tenants
 from coordination.kernel.settings.values import DATABASE
 
 LABEL = "coordination"
-_LIKE_OUTBOX = frozenset({"celerymessage", "celeryworker", "celerybroker", "taskgroup", "taskpart"})
+_LIKE_OUTBOX = frozenset(
+    {"celerymessage", "celeryworker", "celerybroker", "celerypurge", "taskgroup", "taskpart"}
+)
 _WITH_PROJECT_ROWS = _LIKE_OUTBOX | frozenset(
     {"outboxmessage", "inboxrecord", "cacheremoval", "cachewatermark", "cachedeadletter"}
 )

@@ -5,7 +5,7 @@
 
 
 -- Insert a message's row. Returns whether it is new, or NULL in a read-only transaction, which an
--- INSERT would abort. Called by SavedMessages.save().
+-- INSERT would abort. Called by NewMessages.save().
 CREATE OR REPLACE FUNCTION concord_celery_save(
     p_id text, p_node text, p_task_id text, p_task text, p_retries int, p_queue text,
     p_priority int, p_payload bytea, p_eta_us bigint, p_expires_us bigint, p_lease_us bigint

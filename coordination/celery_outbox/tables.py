@@ -18,12 +18,16 @@ class CeleryMessage(models.Model):
     # Empty if the message may reach several queues. It is then sent once, and never claimed.
     queue = ExactTextField(max_length=255)
     priority = models.IntegerField()
+    # The address of the broker for which it was made. Empty stands for any.
+    broker = ExactTextField(max_length=32, db_default="")
     # A `CeleryState`.
     state = ExactTextField(max_length=16)
     # An `EncodedMessage`, encrypted under ENCRYPTION.
     payload = models.BinaryField(null=True)
     # The class of an exception, or a `LossReason`.
     error = ExactTextField(max_length=255, db_default="")
+    # A `SweepReason`: why it was last sent again, held or ended without a run.
+    reason = ExactTextField(max_length=32, db_default="")
 
     sends = models.IntegerField(db_default=0)
     starts = models.IntegerField(db_default=0)
@@ -76,6 +80,7 @@ class CeleryWorker(models.Model):
     node = ExactTextField(max_length=64)
     worker = ExactTextField(max_length=255)
     queue = ExactTextField(max_length=255)
+    broker = ExactTextField(max_length=32, db_default="")
     since_us = models.BigIntegerField()
     seen_us = models.BigIntegerField()
     prefetch = models.IntegerField()
@@ -91,13 +96,21 @@ class CeleryWorker(models.Model):
 
 
 class CeleryBroker(models.Model):
-    """What the sweeper has seen of a node's broker."""
+    """What the sweeper has seen of one of a node's brokers."""
 
+    # "NODE@ADDRESS". Release 0.8 writes the node alone.
     node = ExactTextField(primary_key=True, max_length=64)
     # Changes when Redis restarts or another server takes over.
     server_id = ExactTextField(max_length=255)
     # When the sweeper last noticed that the broker had lost data.
     loss_us = models.BigIntegerField()
+    # Redis's count of evicted keys, and when the sweeper last saw it change.
+    evictions = models.BigIntegerField(db_default=0)
+    eviction_us = models.BigIntegerField(db_default=0)
+    # When a sweeper last watched this address.
+    seen_us = models.BigIntegerField(db_default=0)
+    # Another address, at which a worker has received a message that was made for this one.
+    same_as = ExactTextField(max_length=32, db_default="")
 
     class Meta:
         db_table = "concord_celery_broker"
@@ -105,3 +118,20 @@ class CeleryBroker(models.Model):
 
     def __str__(self) -> str:
         return str(self.node)
+
+
+class CeleryPurge(models.Model):
+    """The last time that Celery has purged a queue."""
+
+    id = ExactTextField(primary_key=True, max_length=32)
+    node = ExactTextField(max_length=64)
+    broker = ExactTextField(max_length=32)
+    queue = ExactTextField(max_length=255)
+    purged_us = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_celery_purge"
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return str(self.queue)

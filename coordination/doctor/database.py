@@ -41,7 +41,12 @@ _TABLES: Mapping[str, tuple[str, ...]] = {
         *("concord_lock_floor", "concord_counter", "concord_counter_answer"),
     ),
 }
-_CELERY_TABLES = ("concord_celery_message", "concord_celery_worker", "concord_celery_broker")
+_CELERY_TABLES = (
+    "concord_celery_message",
+    "concord_celery_worker",
+    "concord_celery_broker",
+    "concord_celery_purge",
+)
 _CELERY_SAVE = "concord_celery_save"
 _ENTER = "concord_enter"
 """The name of the SQL function that starts a participant's part (branch) of a transaction.

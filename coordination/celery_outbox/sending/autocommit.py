@@ -10,6 +10,7 @@ from coordination.celery_outbox import portable_sql, relay
 from coordination.celery_outbox.message_runs import current_run
 from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.sending import publishing
+from coordination.celery_outbox.sending.new_rows import NewMessages
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.connections import celery_messages
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
@@ -28,7 +29,7 @@ def send(task: OutgoingTask) -> None:
     if is_blocked or not portable_sql.is_supported(using):
         _publish_unsaved(task, row_in=None)
         return
-    rows, run = SavedMessages(using), current_run.get()
+    rows, run = NewMessages(using), current_run.get()
     if run is not None and (successor_id := run.successor_id(task)):
         task.id = successor_id
         _send_successor(rows, task)
@@ -43,7 +44,7 @@ def send(task: OutgoingTask) -> None:
         publishing.publish_as_caller(using, [task], is_committed=True)
 
 
-def _send_successor(rows: SavedMessages, task: OutgoingTask) -> None:
+def _send_successor(rows: NewMessages, task: OutgoingTask) -> None:
     """Send a message of a claimed run. Wait only while neither database nor broker can take it."""
     may_have_row = False
 
@@ -64,15 +65,15 @@ def _send_successor(rows: SavedMessages, task: OutgoingTask) -> None:
     outlast_outage(attempt, waiter=f"The Celery task {task.name}")
 
 
-def _publish_before_saving(rows: SavedMessages, task: OutgoingTask) -> None:
+def _publish_before_saving(rows: NewMessages, task: OutgoingTask) -> None:
     task.publish(row_in=rows.using)
     if task.queue:
         with suppress(*DATABASE_ERRORS):  # a worker inserts a missing row
             rows.save_soon(task)
-            rows.mark_sent([task])
+            SavedMessages(rows.using).mark_sent([task])
 
 
-def _save_or_raise(rows: SavedMessages, task: OutgoingTask) -> bool:
+def _save_or_raise(rows: NewMessages, task: OutgoingTask) -> bool:
     if (is_new := rows.save(task)) is None:
         raise StoreUnavailable(f"Database {rows.using!r} is read-only.", store=rows.using)
     return is_new

@@ -1,34 +1,16 @@
-"""The statements with which callers and the sweeper save and publish messages."""
+"""The statements with which callers and the sweeper publish saved messages."""
 
 import secrets
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
-from django.db import DatabaseError, connections
-
-from coordination.celery_outbox import payloads, relay, row_sql
-from coordination.celery_outbox.core.loss_rules import LEASE_US
+from coordination.celery_outbox import relay, row_sql
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.outgoing import OutgoingTask
-from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, TABLE, WAIT_END
-from coordination.connections.database_errors import ErrorKind, classify
+from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, WAIT_END
 from coordination.connections.statements import Row
-from coordination.runtime import clock
 
-_SAVE_IN_POSTGRESQL: Final = """
-SELECT concord_celery_save(p_id => %(id)s, p_node => %(node)s, p_task_id => %(task_id)s,
-    p_task => %(task)s, p_retries => %(retries)s, p_queue => %(queue)s, p_priority => %(priority)s,
-    p_payload => %(payload)s, p_eta_us => %(eta_us)s, p_expires_us => %(expires_us)s,
-    p_lease_us => %(lease_us)s)"""
-_SAVE: Final = f"""
-{{insert}} {TABLE} (id, node, task_id, task, retries, queue, priority, state, payload, created_us,
-    eta_us, expires_us, due_us)
-VALUES (%(id)s, %(node)s, %(task_id)s, %(task)s, %(retries)s, %(queue)s, %(priority)s,
-    {row_sql.target(MessageEvent.SAVE)}, %(payload)s, {{now}}, %(eta_us)s, %(expires_us)s,
-    {{now}} + %(lease_us)s) {{unless_present}}"""
-_EXISTS: Final = f"SELECT 1 FROM {TABLE} WHERE id = %(id)s"
-_DELETE: Final = f"DELETE FROM {TABLE} WHERE id {{among}}"
 _DUE: Final = f"""
 SELECT id FROM {INDEXED_TABLE}
 WHERE node = %(node)s AND {row_sql.has_state(CeleryState.SAVED)} AND due_us <= {{now}}
@@ -56,61 +38,11 @@ _POSTPONE: Final = row_sql.update(
 
 
 class SavedMessages:
-    """The saved rows of one database. Only the methods that say so join a transaction."""
+    """The saved rows of one database. No method joins a transaction."""
 
     def __init__(self, using: str) -> None:
         self.using = using
         self._sql = relay.sql_for(using)
-
-    def save(self, task: OutgoingTask) -> bool | None:
-        """Insert a row. Return whether it is new, or None if the database is read-only."""
-        params = _columns(task, lease_us=LEASE_US)
-        if self._sql.is_postgresql:
-            is_new: bool | None = self._sql.value(_SAVE_IN_POSTGRESQL, **params)
-            return is_new
-        return bool(self._sql.change(_SAVE, **params))
-
-    def save_soon(self, task: OutgoingTask) -> None:
-        """Like `save`, but leave the row to a worker's main process, which outlasts an outage."""
-        self._sql.change_soon(_SAVE, **_columns(task, lease_us=LEASE_US))
-
-    def save_in_transaction(self, task: OutgoingTask, *, is_left_to_sweeper: bool) -> bool | None:
-        """Like `save`, but on Django's connection."""
-        params = _columns(task, lease_us=0 if is_left_to_sweeper else LEASE_US)
-        if not is_left_to_sweeper:
-            task.leased_at = clock.monotonic()
-        with connections[self.using].cursor() as cursor:
-            if self._sql.is_postgresql:
-                cursor.execute(*self._sql.render(_SAVE_IN_POSTGRESQL, params))
-                is_new: bool | None = cursor.fetchone()[0]
-                return is_new
-            try:
-                cursor.execute(*self._sql.render(_SAVE, params))
-            except DatabaseError as error:  # after which these databases keep the transaction
-                if classify(error) is ErrorKind.READ_ONLY:
-                    return None
-                raise
-            return bool(cursor.rowcount)
-
-    def exists(self, row_id: str) -> bool:
-        """Return whether a row has committed."""
-        return bool(self._sql.rows(_EXISTS, id=row_id))
-
-    def exists_in_transaction(self, row_id: str) -> bool:
-        """Return whether the open transaction has a row, which a savepoint may have undone."""
-        with connections[self.using].cursor() as cursor:
-            cursor.execute(_EXISTS, {"id": row_id})
-            return cursor.fetchone() is not None
-
-    def delete_in_transaction(self, row_id: str) -> bool:
-        """Delete a row in the open transaction. Return whether it was there."""
-        with connections[self.using].cursor() as cursor:
-            cursor.execute(*self._sql.render(_DELETE, {"among": [row_id]}))
-            return bool(cursor.rowcount)
-
-    def delete(self, ids: Sequence[str]) -> None:
-        """Delete rows."""
-        self._sql.change(_DELETE, among=ids)
 
     def due(self, *, limit: int) -> list[str]:
         """Return the ids of the saved rows that no sender has a lease on."""
@@ -142,19 +74,3 @@ class SavedMessages:
         """Record why these rows stay unsent, and end their lease after the delay."""
         name, delay_us = type(error).__name__, round(delay_s * 1_000_000)
         self._sql.change(_POSTPONE, among=ids, error=name, delay_us=delay_us)
-
-
-def _columns(task: OutgoingTask, *, lease_us: int) -> dict[str, Any]:
-    message = task.message
-    return {
-        "id": task.id,
-        "task_id": task.task_id[:255],
-        "task": task.name[:255],
-        "retries": task.retries,
-        "queue": task.queue[:255],  # a plain str, even for the member of an enum
-        "priority": message.priority,
-        "payload": payloads.to_payload(message, task.id),
-        "eta_us": message.eta_us(task.app),
-        "expires_us": message.expires_us(task.app),
-        "lease_us": lease_us,
-    }

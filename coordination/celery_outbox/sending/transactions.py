@@ -12,7 +12,7 @@ from coordination.celery_outbox import portable_sql
 from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.row_sql import TABLE
 from coordination.celery_outbox.sending import autocommit, publishing
-from coordination.celery_outbox.sending.repository import SavedMessages
+from coordination.celery_outbox.sending.new_rows import NewMessages
 from coordination.connections import celery_messages
 from coordination.connections.django_db import atomic_blocks, patches, transaction_events
 from coordination.connections.django_db.database import has_transaction
@@ -34,9 +34,9 @@ class _UncommittedTask:
 
     def move_to(self, using: str) -> None:
         """Move the row, unless a savepoint has undone it, to another database of the block."""
-        if using != self.using and SavedMessages(self.using).delete_in_transaction(self.task.id):
+        if using != self.using and NewMessages(self.using).delete_in_transaction(self.task.id):
             self.using = using
-            SavedMessages(using).save_in_transaction(self.task, is_left_to_sweeper=False)
+            NewMessages(using).save_in_transaction(self.task, is_left_to_sweeper=False)
 
 
 class _UncommittedTasks(transaction_events.EndCallback):
@@ -78,7 +78,7 @@ def save(task: OutgoingTask, using: str) -> bool:
     if not portable_sql.is_supported(using) or not has_table(using, TABLE):
         return _send_from_hook(task, connection)
     is_left = transaction_events.of(connection).rejects_hooks
-    if SavedMessages(using).save_in_transaction(task, is_left_to_sweeper=is_left) is None:
+    if NewMessages(using).save_in_transaction(task, is_left_to_sweeper=is_left) is None:
         return False
     row = _UncommittedTask(task, using)
     members = [connection]
@@ -98,7 +98,7 @@ def save(task: OutgoingTask, using: str) -> bool:
 def send_awaited(task_ids: Collection[str]) -> None:
     """Send the uncommitted messages that lead to these results, or the wait would never end."""
     for row in [row for pending in _pending_of(_used_connections()) for row in pending.rows]:
-        task, rows = row.task, SavedMessages(row.using)
+        task, rows = row.task, NewMessages(row.using)
         if row.is_sent or not any(map(task.message.mentions, task_ids)):
             continue
         if rows.exists_in_transaction(task.id):
@@ -157,7 +157,7 @@ def _publish(rows: list[_UncommittedTask]) -> None:
         for using in dict.fromkeys(row.using for row in rows):
             of_database = [row for row in rows if row.using == using]
             if early := [row.task.id for row in of_database if row.is_sent]:
-                SavedMessages(using).delete(early)  # a savepoint may have restored them
+                NewMessages(using).delete(early)  # a savepoint may have restored them
             tasks = [row.task for row in of_database if not row.is_sent]
             publishing.publish_as_caller(using, tasks, is_committed=False)
     except Exception:  # the caller must not take its commit for failed

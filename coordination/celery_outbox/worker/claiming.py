@@ -27,7 +27,7 @@ from coordination.celery_outbox.message_runs import (
 from coordination.celery_outbox.once.decorator import has_once
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.sending import autocommit
-from coordination.celery_outbox.sending.repository import SavedMessages
+from coordination.celery_outbox.sending.new_rows import NewMessages
 from coordination.celery_outbox.worker import requests
 from coordination.celery_outbox.worker.repository import (
     ClaimedMessages,
@@ -129,7 +129,7 @@ class _ClaimedRun:
         """
         if not self.run.crashes or not has_once(self._task):
             return False
-        rows = SavedMessages(conf.current().transactions.using)
+        rows = NewMessages(conf.current().transactions.using)
         has_retried = partial(rows.exists, retry_row_id(self._ending.id, request))
         try:
             timeout_s = 0 if self.run.may_postpone else math.inf

@@ -1,0 +1,32 @@
+"""Why the sweeper has sent a message again, held it, or ended it without a run."""
+
+from enum import StrEnum, auto
+
+
+class SweepReason(StrEnum):
+    """The `reason` of a row. It stays when the message runs after all."""
+
+    # It was sent again.
+    DATA_LOST = auto()
+    """The broker has lost its data or restarted."""
+    WORKER_DIED = auto()
+    """A worker that may have had it has died, or lost its connection."""
+    EVICTED = auto()
+    BROKER_HIDDEN = auto()
+    """The broker does not show whether it has lost data."""
+    OPERATOR = auto()
+
+    # It was held.
+    NO_EVIDENCE = auto()
+    TOO_MANY = auto()
+    """More messages have vanished than the evidence accounts for."""
+    OTHER_BROKER = auto()
+    """It was made for a broker that no sweeper watches."""
+    UNCONFIRMED = auto()
+    """Its publish may have arrived, and no claim would stop a second copy."""
+
+    # It has ended.
+    PURGED = auto()
+    QUEUE_LIMIT = auto()
+    OWN_STRATEGY = auto()
+    """Its task has a `Strategy` that starts it without a claim."""

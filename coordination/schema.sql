@@ -246,6 +246,12 @@ CREATE TABLE concord_heartbeat (
 DROP INDEX concord_commit_branch_gid_cd4b23e0_like;
 
 
+-- --- Celery outbox -------------------------------------------------------------------------------
+
+-- No query compares an id with LIKE.
+DROP INDEX concord_celery_message_id_7dc0320c_like;
+
+
 -- --- Audit log -----------------------------------------------------------------------------------
 
 -- loaddata may write a row over an identical one.

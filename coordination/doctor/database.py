@@ -47,7 +47,7 @@ _CELERY_TABLES = (
     "concord_celery_broker",
     "concord_celery_purge",
 )
-_CELERY_SAVE = "concord_celery_save"
+_CELERY_SAVE = "concord_celery_save_row"
 _ENTER = "concord_enter"
 """The name of the SQL function that starts a participant's part (branch) of a transaction.
 

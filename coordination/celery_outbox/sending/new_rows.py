@@ -15,10 +15,10 @@ from coordination.connections.database_errors import ErrorKind, classify
 from coordination.runtime import clock
 
 _SAVE_IN_POSTGRESQL: Final = """
-SELECT concord_celery_save(p_id => %(id)s, p_node => %(node)s, p_task_id => %(task_id)s,
+SELECT concord_celery_save_row(p_id => %(id)s, p_node => %(node)s, p_task_id => %(task_id)s,
     p_task => %(task)s, p_retries => %(retries)s, p_queue => %(queue)s, p_priority => %(priority)s,
-    p_payload => %(payload)s, p_eta_us => %(eta_us)s, p_expires_us => %(expires_us)s,
-    p_lease_us => %(lease_us)s)"""
+    p_broker => %(broker)s, p_payload => %(payload)s, p_eta_us => %(eta_us)s,
+    p_expires_us => %(expires_us)s, p_lease_us => %(lease_us)s)"""
 _SAVE: Final = f"""
 {{insert}} {TABLE} (id, node, task_id, task, retries, queue, priority, broker, state, payload,
     created_us, eta_us, expires_us, due_us)

@@ -214,11 +214,12 @@ def test_a_missing_sweeper_is_reported_without_heartbeats(monkeypatch):
 @pytest.mark.usefixtures("celery_outbox")
 def test_the_doctor_names_a_missing_table_and_function():
     with connections["bank_a"].cursor() as cursor:
-        cursor.execute("BEGIN; DROP TABLE concord_celery_worker; DROP FUNCTION concord_celery_save")
+        cursor.execute("BEGIN; DROP TABLE concord_celery_worker")
+        cursor.execute("DROP FUNCTION concord_celery_save_row")
         try:
             (message,) = database.probe("bank_a", frozenset()).messages
         finally:
             cursor.execute("ROLLBACK")
 
     assert message.id == "concord.W123"
-    assert "concord_celery_worker, concord_celery_save()" in message.msg
+    assert "concord_celery_worker, concord_celery_save_row()" in message.msg

@@ -13,12 +13,13 @@ from coordination.connections.statements import Row
 
 _DUE: Final = f"""
 SELECT id FROM {INDEXED_TABLE}
-WHERE node = %(node)s AND {row_sql.has_state(CeleryState.SAVED)} AND due_us <= {{now}}
+WHERE node = %(node)s AND {row_sql.has_state(CeleryState.SAVED)}
+    AND due_us > %(after_us)s AND due_us <= {{now}} AND broker {{among}}
 ORDER BY due_us LIMIT %(limit)s"""
 _UNSENT: Final = f"SELECT id, state, owner FROM {INDEXED_TABLE} WHERE id {{among}}"
 _TAKE: Final = row_sql.update(
     MessageEvent.LEASE,
-    f"owner = %(owner)s, due_us = {LEASE_END}",
+    f"owner = %(owner)s, due_us = {LEASE_END}, broker = COALESCE(NULLIF(%(broker)s, ''), broker)",
     where="id {among} AND (owner = '' OR due_us <= {now}) AND {unflushed}",
 )
 _TAKEN: Final = "id {among} AND owner = %(owner)s"
@@ -44,19 +45,22 @@ class SavedMessages:
         self.using = using
         self._sql = relay.sql_for(using)
 
-    def due(self, *, limit: int) -> list[str]:
-        """Return the ids of the saved rows that no sender has a lease on."""
-        return [id_ for (id_,) in self._sql.rows(_DUE, limit=limit)]
+    def due(self, *, limit: int, brokers: Sequence[str] = ("",), after_us: int = 0) -> list[str]:
+        """Return the ids of these brokers' saved rows whose lease has ended since `after_us`."""
+        rows = self._sql.rows(_DUE, among=list(brokers), after_us=after_us or -1, limit=limit)
+        return [id_ for (id_,) in rows]
 
     def untouched(self, ids: Sequence[str]) -> set[str]:
         """Return those of the ids whose rows are committed, and that no sender has taken."""
         rows = self._sql.rows(_UNSENT, among=ids)
         return {id_ for id_, state, owner in rows if state == CeleryState.SAVED and not owner}
 
-    def take(self, ids: Sequence[str], columns: str = "id") -> list[Row]:
+    def take(self, ids: Sequence[str], columns: str = "id", *, broker: str = "") -> list[Row]:
         """Lease those of the rows that are committed and unsent, and return their columns."""
         owner = secrets.token_hex(16)
-        return self._sql.change_and_read(_TAKE, columns, where=_TAKEN, among=ids, owner=owner)
+        return self._sql.change_and_read(
+            _TAKE, columns, where=_TAKEN, among=ids, owner=owner, broker=broker
+        )
 
     def mark_sent(self, tasks: Sequence[OutgoingTask]) -> None:
         """Record that the broker has confirmed these messages.

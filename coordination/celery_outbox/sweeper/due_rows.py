@@ -1,23 +1,19 @@
 """Advances the rows of one database whose time has come."""
 
 import logging
-from typing import Any, Final
+from typing import Final
 
-from coordination.celery_outbox import payloads
-from coordination.celery_outbox.outgoing import OutgoingTask
-from coordination.celery_outbox.sending import publishing
-from coordination.celery_outbox.sending.repository import SavedMessages
-from coordination.celery_outbox.sweeper import surroundings
+from coordination.celery_outbox.sweeper import saved_rows, surroundings
 from coordination.celery_outbox.sweeper.repository import DueMessages
 from coordination.celery_outbox.sweeper.vanished_messages import QueueCheck
 from coordination.celery_outbox.worker import broker_reports
-from coordination.exceptions import CoordinationError, DecryptionFailed
+from coordination.connections import celery_addresses
+from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
 CHECK_S: Final = 2.0
-UNREADABLE_RETRY_S: Final = 30.0
 
 _check_at: dict[str, float] = {}
 
@@ -31,7 +27,9 @@ def sweep(using: str, *, batch_size: int) -> int:
         except CoordinationError as error:  # the heartbeats' store must not hold up sending
             logger.warning("Could not search for lost Celery tasks in %r: %s", using, error)
         _check_at[using] = clock.monotonic() + CHECK_S
-    return max(_send(SavedMessages(using), batch_size), rows.prune())
+    brokers = ["", celery_addresses.of_app(surroundings.projects_app())]
+    sent = saved_rows.send(using, batch_size=batch_size, brokers=brokers, due_after_us=0)
+    return max(sent, rows.prune())
 
 
 def _find_lost(rows: DueMessages) -> None:
@@ -51,20 +49,3 @@ def _find_lost(rows: DueMessages) -> None:
         seen = surroundings.read(waiting)
         for queue, priorities in waiting.items():
             QueueCheck(rows, queue, priorities, seen, now_us).run()
-
-
-def _send(rows: SavedMessages, batch_size: int) -> int:
-    if not (ids := rows.due(limit=batch_size)):
-        return 0
-    app: Any = surroundings.projects_app()
-    leased_at, tasks = clock.monotonic(), []
-    taken = rows.take(ids, "created_us, id, task, queue, payload")
-    for _, id_, name, queue, payload in sorted(taken, key=lambda row: row[0]):
-        try:
-            message = payloads.from_payload(payload, id_)
-        except (DecryptionFailed, ValueError, TypeError) as error:
-            logger.warning("The Celery task %s stays in the outbox: %s", name, error)
-            rows.postpone([id_], error, delay_s=UNREADABLE_RETRY_S)
-        else:
-            tasks.append(OutgoingTask(app=app, name=name, message=message, queue=queue, id=id_))
-    return len(ids) if publishing.publish_leased(rows, tasks, leased_at=leased_at) else 0

@@ -16,15 +16,19 @@ class BrokerMarker:
     is_present: bool
     server_id: str
     """Differs after Redis has restarted from a snapshot, which may hold the marker."""
+    evictions: int | None
+    """How many keys it has evicted under a policy that can take a queue. None if it hides that."""
 
 
 def inspect(connection: Any, *, name: str) -> BrokerMarker | None:
     """Look for the marker on a kombu connection. Return None if this broker cannot have one."""
     if (count := declare(connection, name)) is None:
         return None
-    is_redis = connection.transport.driver_type == "redis"
-    server_id = _run_id(connection.default_channel) if is_redis else ""
-    return BrokerMarker(is_present=count > 0, server_id=server_id)
+    if connection.transport.driver_type != "redis":
+        return BrokerMarker(is_present=count > 0, server_id="", evictions=0)
+    with connection.default_channel.conn_or_acquire() as client:
+        server_id = str(_info(client, "server").get("run_id", ""))
+        return BrokerMarker(is_present=count > 0, server_id=server_id, evictions=_evictions(client))
 
 
 def plant(connection: Any, *, name: str) -> None:
@@ -35,9 +39,18 @@ def plant(connection: Any, *, name: str) -> None:
     )
 
 
-def _run_id(channel: Any) -> str:
+def _evictions(client: Any) -> int | None:
+    policy = _info(client, "memory").get("maxmemory_policy")
+    if not policy:  # a proxy, which may also hide a failover, names none
+        return None
+    if not policy.startswith("allkeys"):  # the other policies spare keys without an expiry
+        return 0
+    return _info(client, "stats").get("evicted_keys")
+
+
+def _info(client: Any, section: str) -> dict[str, Any]:
+    """Return one section of INFO, because Redis 6 takes no more in a call."""
     try:
-        with channel.conn_or_acquire() as client:
-            return str(client.info("server").get("run_id", ""))
-    except ResponseError:  # some services forbid INFO
-        return ""
+        return dict(client.info(section))
+    except ResponseError:  # some services rename or forbid INFO
+        return {}

@@ -15,7 +15,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from coordination import conf
 from coordination.celery_outbox.core.row_header import HEADER
-from coordination.connections import celery_compat, celery_patches
+from coordination.connections import celery_compat, celery_deliveries, celery_patches
 
 
 def is_enabled() -> bool:
@@ -106,6 +106,9 @@ def _on_worker_init(sender: Any, **_: Any) -> None:
 
 @signals.task_received.connect(dispatch_uid=__name__)
 def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
+    expected = request.request_dict.pop(celery_deliveries.QUEUE_HEADER, None)
+    if expected and celery_deliveries.may_be_from_other_queue(sender, request, expected):
+        request.request_dict.pop(HEADER, None)  # a claim would drop one of the two queues' copies
     if HEADER in request.request_dict and hasattr(sender, "concord_step"):
         sender.concord_step.receive(sender, request)
 

@@ -1,5 +1,6 @@
 """Celery's messages as bytes and options, which can be stored now and published later."""
 
+import math
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
@@ -11,12 +12,16 @@ from kombu import Connection, Exchange, Queue, binding, compression, serializati
 from kombu.exceptions import EncodeError, OperationalError
 from kombu.utils import json
 
+from coordination.connections import celery_routes
+from coordination.connections.celery_bindings import FIRST_DELAY_EXCHANGE
 from coordination.connections.celery_broker import broker_of
+from coordination.connections.celery_deliveries import QUEUE_HEADER
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
 
 _SENDERS_OPTIONS: Final = ("retry", "retry_policy", "timeout", "confirm_timeout", "mandatory")
-_NAME_MAX: Final = 255
+_ROUTING_HEADERS: Final = ("x-delay", "CC", "BCC")
+"""With these, RabbitMQ keeps a message outside any queue, or copies it to further queues."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,11 +95,10 @@ class EncodedMessage:
     def expires_us(self, app: Any) -> int:
         """Return when the task expires, or its queue drops it, or 0."""
         times = [_to_us(self.headers.get("expires"), app)]
-        for queue in self.declared:
-            arguments = getattr(queue, "queue_arguments", None) or {}
-            ttl_s = getattr(queue, "message_ttl", None) or arguments.get("x-message-ttl", 0) / 1000
-            if ttl_s and queue.name == self.options.get("routing_key"):
-                times.append(round((clock.time_ms() + ttl_s * 1000) * 1000))
+        ttl_ms = celery_routes.message_ttl_ms(app, self.only_queue(app), self.declared)
+        if ttl_ms is not None:
+            delayed_until_us = self.eta_us(app) if self._is_natively_delayed else 0
+            times.append(max(round(clock.time_ms() * 1000), delayed_until_us) + ttl_ms * 1000)
         return min(filter(None, times), default=0)
 
     def mentions(self, task_id: str) -> bool:
@@ -103,14 +107,11 @@ class EncodedMessage:
 
     def only_queue(self, app: Any) -> str:
         """Return the one queue from which a worker will get the message with its headers, or ""."""
-        exchange, key = self.options["exchange"], self.options.get("routing_key")
-        if "id" not in self.headers or "x-delay" in self.headers:  # the first is protocol 1
+        is_protocol_1 = "id" not in self.headers
+        if is_protocol_1 or any(name in self.headers for name in _ROUTING_HEADERS):
             return ""
-        names = [key]
-        if exchange:
-            queues = list(app.amqp.queues.values())
-            names = [each.name for each in queues if _is_bound(each, exchange, key)]
-        return names[0] if len(names) == 1 and names[0] and len(names[0]) <= _NAME_MAX else ""
+        exchange, key = self.options["exchange"], self.options.get("routing_key") or ""
+        return celery_routes.destination(app, exchange, key, self.declared).queue
 
     def with_reply_queue(self, app: Any) -> Self:
         """Add the declaration that the result backend `rpc://` makes for each call."""
@@ -122,7 +123,18 @@ class EncodedMessage:
     def publish(self, app: Any, *, headers: Mapping[str, str], mandatory: bool) -> None:
         """Publish the message with further headers. Raises as `Broker.publish` does."""
         options = {**self.options, "headers": {**self.headers, **headers}, "declare": self.declared}
+        if mandatory and options["exchange"]:
+            options["headers"][QUEUE_HEADER] = self.only_queue(app)
+        if self._is_natively_delayed and (eta_us := self.eta_us(app)):
+            # The routing key has the whole countdown, part of which may have passed since the call.
+            left_s = math.ceil(eta_us / 1_000_000 - clock.time_ms() / 1000)
+            key = options["routing_key"]
+            options |= celery_routes.shorten_delay(app, key, left_s=left_s, is_followed=mandatory)
         broker_of(app).publish_encoded(self.body, mandatory=mandatory, **options)
+
+    @property
+    def _is_natively_delayed(self) -> bool:
+        return bool(self.options["exchange"] == FIRST_DELAY_EXCHANGE)
 
 
 class RecordingProducer:
@@ -198,14 +210,6 @@ def _to_bytes(data: str | bytes, encoding: str) -> bytes:
 
 def _key_prefix(connection: Any) -> object:
     return connection.transport_options.get("global_keyprefix")
-
-
-def _is_bound(queue: Any, exchange: str, key: str | None) -> bool:
-    return any(
-        each.exchange
-        and (each.exchange.name, each.exchange.type, each.routing_key) == (exchange, "direct", key)
-        for each in (queue, *queue.bindings)
-    )
 
 
 def _to_us(text: object, app: Any) -> int:

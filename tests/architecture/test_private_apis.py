@@ -98,6 +98,7 @@ PRIVATE = {
     },
     "kombu": {
         "kombu:Connection": "_reraise_as_library_errors",
+        "kombu:Consumer": "self._active_tags",
         "kombu.transport.redis:Channel": "_brpop_start _in_poll _lookup self.Client",
         "kombu.transport.redis:QoS": "ack reject restore_unacked restore_visible",
     },

@@ -14,6 +14,7 @@ from kombu.common import Broadcast
 from coordination.celery_outbox.core.row_header import HEADER
 from coordination.celery_outbox.sending import publishing
 from coordination.connections.celery_broker import broker_of
+from coordination.connections.celery_deliveries import QUEUE_HEADER
 from coordination.connections.celery_messages import EncodedMessage
 from tests.support.celery_outbox.in_process import LocalApp, shop, states, sweep
 from tests.support.waiting import until
@@ -97,7 +98,7 @@ def receive_and_delete(local, name):
         for key, value in message.properties.items()
         if key not in ("application_headers", "delivery_tag", "delivery_info")
     }
-    headers = {key: value for key, value in message.headers.items() if key != HEADER}
+    headers = {k: v for k, v in message.headers.items() if k not in (HEADER, QUEUE_HEADER)}
     route = {key: message.delivery_info[key] for key in ("exchange", "routing_key")}
     for values, key in ((properties, "expiration"), (headers, "expires")):
         values[key] = values.get(key) and str(values[key])[:3]  # these depend on the time
@@ -123,7 +124,7 @@ def test_message_equals_celerys(each_broker, case, leave_to_sweeper):
         sweep()
 
         assert receive_and_delete(local, name) == expected
-        until(lambda: states() == ["handed_over" if case in ("topic", "protocol 1") else "sent"])
+        until(lambda: states() == ["handed_over" if case == "protocol 1" else "sent"])
 
 
 @pytest.mark.slow

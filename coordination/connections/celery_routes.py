@@ -1,0 +1,149 @@
+"""Reads from a Celery app where its messages go, and what its queues do with them. No I/O."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+import kombu
+from kombu import Queue
+from kombu.transport.base import to_rabbitmq_queue_arguments
+
+from coordination.connections import celery_bindings
+from coordination.connections.celery_bindings import Binding, Destination, Obstacle
+
+_LIMITS: Final = ("expires", "message_ttl", "max_length", "max_length_bytes")
+"""The attributes of a queue that kombu turns into arguments."""
+_REDIS_QUEUES_EXPIRE: Final = kombu.VERSION >= (5, 7)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Topology:
+    """An app's queues at one moment. Celery adds a queue when a call first names it."""
+
+    queues: list[Any]
+    bindings: frozenset[Binding]
+
+
+_topologies: Final[WeakKeyDictionary[Any, _Topology]] = WeakKeyDictionary()
+
+
+def destination(app: Any, exchange: str, key: str, declared: Iterable[Any] = ()) -> Destination:
+    """Return the one queue to which the bindings of the app and of the call lead."""
+    if not exchange:
+        return celery_bindings.by_name(key)
+    own = frozenset(_bindings(each for each in declared if isinstance(each, Queue)))
+    bindings = _topology(app).bindings
+    if not own <= bindings:
+        bindings |= own
+    found = celery_bindings.resolve(bindings, exchange, key, is_rabbitmq=is_rabbitmq(app))
+    if not found.queue or is_rabbitmq(app):
+        return found
+    # kombu takes an exchange for direct, unless the same connection has declared it.
+    is_declared = any(each.exchange == exchange for each in own)
+    if is_declared or any((each.exchange, each.key) == (exchange, key) for each in bindings):
+        return found
+    return Destination(obstacle=Obstacle.NO_QUEUE)
+
+
+def queues_reached(app: Any, exchange: str, key: str) -> set[str]:
+    """Return each queue of the app that may get a message to a named exchange."""
+    bindings = _topology(app).bindings
+    found = celery_bindings.reached(bindings, exchange, key, is_rabbitmq=is_rabbitmq(app))
+    return {each.queue for each in found}
+
+
+def shorten_delay(app: Any, key: str, *, left_s: int, is_followed: bool) -> dict[str, Any]:
+    """Return the options that make a natively delayed message wait for at most `left_s`."""
+    delay_s, plain_key = celery_bindings.split_delay(key)
+    if left_s >= delay_s:
+        return {}
+    if left_s <= 0 and is_followed:
+        # As Celery sends a task whose ETA has passed. Only a worker declares the delay queues.
+        name = destination(app, celery_bindings.FIRST_DELAY_EXCHANGE, key).queue
+        if queue := find_queue(app, name):
+            exchange = getattr(queue.exchange, "name", "")
+            if destination(app, exchange, plain_key).queue == name:
+                return {"exchange": exchange, "routing_key": plain_key, "declare": (queue,)}
+    return {"routing_key": celery_bindings.with_delay(max(left_s, 0), plain_key)}
+
+
+def find_queue(app: Any, name: str, declared: Iterable[Any] = ()) -> Any | None:
+    """Return the call's or the app's declaration of a queue, without creating one."""
+    for each in declared:
+        if isinstance(each, Queue) and each.name == name:
+            return each
+    return app.amqp.queues.get(name)
+
+
+def message_ttl_ms(app: Any, queue_name: str, declared: Iterable[Any] = ()) -> int | None:
+    """Return for how long the broker keeps a message in a queue, if the app limits that."""
+    queue = find_queue(app, queue_name, declared)
+    ttl_ms = None if queue is None else _arguments(queue).get("x-message-ttl")
+    return ttl_ms if isinstance(ttl_ms, int) and is_rabbitmq(app) else None
+
+
+def drops_messages(app: Any, queue_name: str) -> bool:
+    """Return whether the app tells the broker to drop or dead-letter some of a queue's messages."""
+    if (queue := find_queue(app, queue_name)) is None:
+        return False
+    arguments = _arguments(queue)
+    if not is_rabbitmq(app):
+        return _REDIS_QUEUES_EXPIRE and _driver(app) == "redis" and "x-expires" in arguments
+    has_length = not arguments.keys().isdisjoint(("x-max-length", "x-max-length-bytes"))
+    return (
+        not arguments.keys().isdisjoint(("x-message-ttl", "x-expires", "x-dead-letter-exchange"))
+        or (has_length and arguments.get("x-overflow") != "reject-publish")
+        or arguments.get("x-delivery-limit", -1) != -1  # which turns the limit off
+        or bool(queue.auto_delete)
+    )
+
+
+def is_rabbitmq(app: Any) -> bool:
+    """Return whether the broker does the routing. For other brokers, kombu emulates it."""
+    return _driver(app) == "amqp"
+
+
+def _driver(app: Any) -> str:
+    return str(app.producer_pool.connections.connection.get_transport_cls().driver_type)
+
+
+def _arguments(queue: Any) -> Mapping[str, Any]:
+    arguments = queue.queue_arguments or {}
+    limits = {name: value for name in _LIMITS if (value := getattr(queue, name)) is not None}
+    return to_rabbitmq_queue_arguments(arguments, **limits) if limits else arguments
+
+
+def _topology(app: Any) -> _Topology:
+    queues = list(app.amqp.queues.values())
+    known = _topologies.get(app.amqp)
+    if known is not None and [*map(id, known.queues)] == [*map(id, queues)]:
+        return known
+    bindings = _bindings(queues)
+    has_quorum_queue = any(_arguments(each).get("x-queue-type") == "quorum" for each in queues)
+    if has_quorum_queue and is_rabbitmq(app):
+        bindings |= celery_bindings.for_delays(
+            _binding(queue, each)
+            for queue in queues
+            for each in ([queue] if queue.exchange else queue.bindings)
+        )
+    _topologies[app.amqp] = known = _Topology(queues=queues, bindings=frozenset(bindings))
+    return known
+
+
+def _bindings(queues: Iterable[Any]) -> set[Binding]:
+    return {
+        _binding(queue, each)
+        for queue in queues
+        for each in (queue, *queue.bindings)
+        if each.exchange and each.exchange.name
+    }
+
+
+def _binding(queue: Any, entry: Any) -> Binding:
+    return Binding(
+        queue=queue.name,
+        exchange=entry.exchange.name,
+        exchange_type=entry.exchange.type,
+        key=entry.routing_key or "",
+    )

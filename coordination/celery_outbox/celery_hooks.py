@@ -7,6 +7,7 @@ that turns the setting on or off could run a task twice.
 import sys
 import threading
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from celery import bootsteps, signals
@@ -31,9 +32,11 @@ def adopt(app: Any) -> None:
     # Parsing the setting would cache it, although a program may change it after `django.setup()`.
     raw = getattr(settings, "COORDINATION", None)
     if isinstance(raw, Mapping) and raw.get("CELERY_OUTBOX"):
+        from coordination.celery_outbox import purge_hooks
         from coordination.celery_outbox.sending import interception
 
         interception.install(app)
+        celery_patches.after_control_purge(purge_hooks.note_purge)
 
 
 def _trace(
@@ -62,6 +65,7 @@ class _OutboxStep(bootsteps.StartStopStep):
         consumer.concord_step = self
 
     def start(self, consumer: Any) -> None:
+        celery_patches.wrap_own_strategies(consumer, partial(self._run_strategy, consumer))
         if self._outbox is not None or is_enabled():
             self._connect(consumer)
 
@@ -81,6 +85,16 @@ class _OutboxStep(bootsteps.StartStopStep):
             self._connect(consumer)
         self._outbox.receive(request)
 
+    def _run_strategy(
+        self, consumer: Any, handler: Callable[..., Any], message: Any, *args: Any, **kwargs: Any
+    ) -> Any:
+        handle = partial(handler, message, *args, **kwargs)
+        if HEADER not in (message.headers or ()):
+            return handle()
+        if self._outbox is None:
+            self._connect(consumer)
+        return self._outbox.own_strategies.run(handle, message.headers)
+
     def _connect(self, consumer: Any) -> None:
         from coordination.celery_outbox.worker import main_process
 
@@ -90,7 +104,7 @@ class _OutboxStep(bootsteps.StartStopStep):
     def _submit(self, request: Any) -> Any:
         if self._outbox is None:
             return self._start_request(request)
-        return self._outbox.gate.submit(request)
+        return self._outbox.submit(request)
 
 
 @signals.worker_init.connect(dispatch_uid=__name__)

@@ -1,7 +1,7 @@
 """Records which workers serve which Celery queue, in the database of `TRANSACTIONS["USING"]`."""
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import asdict, dataclass
 from typing import Final
 
@@ -16,11 +16,11 @@ SET seen_us = {now} - %(ago_us)s, prefetch = %(prefetch)s, is_receiving = %(is_r
 WHERE id {among} AND {unflushed}"""
 _INSERT: Final = """
 {insert} concord_celery_worker
-    (id, node, worker, queue, since_us, seen_us, prefetch, claims, is_receiving)
-VALUES (%(id)s, %(node)s, %(worker)s, %(queue)s, {now} - %(ago_us)s - %(up_us)s, {now} - %(ago_us)s,
-    %(prefetch)s, %(claims)s, %(is_receiving)s) {unless_present}"""
+    (id, node, worker, queue, broker, since_us, seen_us, prefetch, claims, is_receiving)
+VALUES (%(id)s, %(node)s, %(worker)s, %(queue)s, %(broker)s, {now} - %(ago_us)s - %(up_us)s,
+    {now} - %(ago_us)s, %(prefetch)s, %(claims)s, %(is_receiving)s) {unless_present}"""
 _READ: Final = """
-SELECT queue, id, since_us, seen_us, prefetch, claims, is_receiving
+SELECT queue, broker, id, since_us, seen_us, prefetch, claims, is_receiving, worker
 FROM concord_celery_worker WHERE node = %(node)s"""
 _SILENCE: Final = """
 SELECT {now} - max(seen_us) FROM concord_celery_worker
@@ -43,6 +43,7 @@ class WorkerSighting:
     prefetch: int = 0
     claims: bool = True
     is_receiving: bool
+    broker: str = ""
 
 
 def own_database(*, is_urgent: bool = False) -> PortableSql:
@@ -62,12 +63,20 @@ def record(
             sql.change(_INSERT, id=id_, queue=queue[:255], **params)
 
 
-def read() -> tuple[dict[str, list[QueueWorker]], int]:
+def read(*, other_brokers: Collection[str] = ()) -> tuple[dict[str, list[QueueWorker]], int]:
     """Return the present and former workers of each queue, and the database's time."""
     sql, workers = own_database(), defaultdict(list)
     now_us = int(sql.value("SELECT {now}"))
-    for queue, *row in sql.rows(_READ):
-        workers[queue].append(QueueWorker(*row))
+    found = [
+        (queue, QueueWorker(*row))
+        for queue, broker, *row in sql.rows(_READ)
+        if broker not in other_brokers
+    ]
+    alive_us: dict[str, int] = defaultdict(int)
+    for _, worker in found:
+        alive_us[worker.name] = max(alive_us[worker.name], worker.seen_us)
+    for queue, worker in found:
+        workers[queue].append(worker._replace(alive_us=alive_us[worker.name]))
     return workers, now_us
 
 

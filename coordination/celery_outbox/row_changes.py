@@ -1,6 +1,6 @@
 """What an operator can do to the rows of Celery tasks. These functions join an open transaction."""
 
-from typing import Any
+from typing import Any, Final
 
 from django.db import connections
 from django.db.models import QuerySet
@@ -8,10 +8,15 @@ from django.db.models import QuerySet
 from coordination import conf
 from coordination.celery_outbox import row_sql
 from coordination.celery_outbox.core import transitions
+from coordination.celery_outbox.core.reasons import SweepReason
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.sweeper.repository import BATCH_SIZE, RESEND
 from coordination.celery_outbox.tables import CeleryMessage
+
+_START_ANEW: Final = f"""
+broker = CASE WHEN reason = '{SweepReason.OTHER_BROKER}' THEN '' ELSE broker END,
+reason = '{SweepReason.OPERATOR}', losses = 0, crashes = 0, ended_us = 0"""
 
 
 def messages(using: str) -> QuerySet[CeleryMessage]:
@@ -22,9 +27,7 @@ def messages(using: str) -> QuerySet[CeleryMessage]:
 def send_again(selection: QuerySet[CeleryMessage]) -> int:
     """Make the sweeper send the lost and held ones of these messages. Return their number."""
     selection = selection.filter(payload__isnull=False)
-    return _update(
-        selection, MessageEvent.SEND_AGAIN, "losses = 0, crashes = 0, ended_us = 0", RESEND
-    )
+    return _update(selection, MessageEvent.SEND_AGAIN, _START_ANEW, RESEND)
 
 
 def discard(selection: QuerySet[CeleryMessage]) -> int:

@@ -49,6 +49,8 @@ class CeleryMessage(models.Model):
     eta_us = models.BigIntegerField()
     expires_us = models.BigIntegerField()
     sent_us = models.BigIntegerField(db_default=0)
+    # When a worker last had the message waiting. No earlier purge or start says that it is gone.
+    seen_us = models.BigIntegerField(db_default=0)
     started_us = models.BigIntegerField(db_default=0)
     ended_us = models.BigIntegerField(db_default=0)
     # When the lease ends, or the ended row is pruned. For a lost or held row, when it became that.
@@ -109,7 +111,7 @@ class CeleryBroker(models.Model):
     eviction_us = models.BigIntegerField(db_default=0)
     # When a sweeper last watched this address.
     seen_us = models.BigIntegerField(db_default=0)
-    # Another address, at which a worker has received a message that was made for this one.
+    # The address at which a sweeper reaches the same broker, if that is another one.
     same_as = ExactTextField(max_length=32, db_default="")
 
     class Meta:

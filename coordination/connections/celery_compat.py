@@ -110,10 +110,19 @@ def active_requests() -> list[Any]:
     return _copy(state.active_requests)
 
 
-def requests_blocking_the_loop(consumer: Any) -> list[Any]:
-    """Return the requests during which a worker does not read the messages that it was sent."""
-    is_solo = type(consumer.pool).__module__ == "celery.concurrency.solo"
-    return active_requests() if is_solo else []
+def consumed_queues(consumer: Any) -> list[str]:
+    """Return a worker's queues. Before 5.7, `consume_from` also has those that it has sent to."""
+    return [queue.name for queue in _copy(getattr(consumer.task_consumer, "queues", ()))]
+
+
+def poll_delay_s(consumer: Any) -> float:
+    """Return for how long the reply to a worker's BRPOP is overdue, or 0."""
+    channel: Any = getattr(consumer.task_consumer, "channel", None)
+    sent_at: float | None = getattr(channel, "_brpop_sent_at", None)
+    timeout_s: float = getattr(channel, "brpop_timeout", 1)
+    if sent_at is None or not timeout_s or not getattr(channel, "_in_poll", None):
+        return 0.0
+    return max(0.0, clock.monotonic() - sent_at - timeout_s)
 
 
 def prefetch_count(consumer: Any) -> int:
@@ -182,7 +191,6 @@ class RedisPollWatchdog:
     def __init__(self, consumer: Any) -> None:
         self._consumer = consumer
         self._channel: Any = None
-        self._sent_at = 0.0
 
     @classmethod
     def start(cls, sender: Any, **_: Any) -> None:
@@ -198,7 +206,8 @@ class RedisPollWatchdog:
             self._time_polls(channel)
         sock = getattr(channel._in_poll, "_sock", None)
         limits_s = getattr(channel, "brpop_timeout", 1), channel.health_check_interval
-        if sock is None or not all(limits_s) or clock.monotonic() - self._sent_at < sum(limits_s):
+        waited_s = clock.monotonic() - channel._brpop_sent_at
+        if sock is None or not all(limits_s) or waited_s < sum(limits_s):
             return
         poll = select.poll()
         poll.register(sock, select.POLLIN)
@@ -214,7 +223,7 @@ class RedisPollWatchdog:
         celery_patches.after_each_poll_request(channel, self._record_poll)
 
     def _record_poll(self) -> None:
-        self._sent_at = clock.monotonic()
+        self._channel._brpop_sent_at = clock.monotonic()  # as in kombu 5.7
 
 
 def daylight_saving_problem(app: Any) -> str | None:

@@ -96,6 +96,44 @@ def wrap_replace(wrapper: Callable[[Callable[[], Any]], Any]) -> None:
     Task.replace = replace  # type: ignore[method-assign]
 
 
+@cache
+def after_control_purge(callback: Callable[[Any, set[str], Any], None]) -> None:
+    """Call `callback(app, queues, connection)` after each `app.control.purge()`."""
+
+    def patch(module: Any) -> None:
+        original = module.Control.purge
+
+        @wraps(original)
+        def purge(self: Any, connection: Any = None) -> Any:
+            count = original(self, connection)
+            callback(self.app, set(self.app.amqp.queues.consume_from), connection)
+            return count
+
+        module.Control.purge = module.Control.discard_all = purge
+
+    python_patches.after_import("celery.app.control", patch)
+
+
+@cache
+def after_purge_command(callback: Callable[[Any, set[str]], None]) -> Any:
+    """Return the command `celery purge`, which now ends with `callback(app, queues)`."""
+    from celery.bin.purge import purge
+    from click import get_current_context
+
+    command: Any = purge
+    original = command.callback
+
+    @wraps(original)
+    def run(**options: Any) -> None:
+        original(**options)
+        app = get_current_context().obj.app
+        chosen = set(options["queues"] or app.amqp.queues)
+        callback(app, chosen - set(options["exclude_queues"] or ()))
+
+    command.callback = run
+    return command
+
+
 def existing_apps() -> list[Any]:
     """Return the apps that this process has created so far."""
     return list(getattr(sys.modules.get("celery._state"), "_apps", ()))
@@ -147,6 +185,16 @@ class _TracerSlot:
 
     def __delete__(self, task: Any) -> None:
         vars(task).pop("__trace__", None)
+
+
+def wrap_own_strategies(consumer: Any, wrapper: Callable[..., Any]) -> None:
+    """Run each handler that a task's own `Strategy` has made as `wrapper(handler, message, ...)`.
+
+    Celery makes the handlers again for each connection.
+    """
+    for name, handler in consumer.strategies.items():
+        if getattr(handler, "__module__", None) != "celery.worker.strategy":
+            consumer.strategies[name] = partial(wrapper, handler)
 
 
 def wrap_request_methods(

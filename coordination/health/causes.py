@@ -106,7 +106,7 @@ class Cause(StrEnum):
     CELERY_WORKER_MISSING = "celery_worker_missing"
     """Due tasks of CELERY_OUTBOX wait without a worker. The subject is the Celery queue."""
     CELERY_TASKS_HELD = "celery_tasks_held"
-    """Tasks have vanished in what looks like a purge. The subject is the Celery queue."""
+    """No evidence says whether to send tasks again. The subject is the Celery queue."""
     CELERY_TASKS_LOST = "celery_tasks_lost"
     """Unfinished tasks are not sent again. The subject is the Celery queue."""
     CELERY_TASK_FAILING = "celery_task_failing"

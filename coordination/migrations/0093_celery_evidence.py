@@ -33,6 +33,7 @@ class Migration(OnlineMigration):
         AddFieldWhereMissing(
             "celerymessage", "reason", ExactTextField(db_default="", max_length=32)
         ),
+        AddFieldWhereMissing("celerymessage", "seen_us", models.BigIntegerField(db_default=0)),
         AddFieldWhereMissing(
             "celeryworker", "broker", ExactTextField(db_default="", max_length=32)
         ),

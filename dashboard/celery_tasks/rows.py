@@ -7,8 +7,10 @@ from typing import Any, Final, Self
 from urllib.parse import quote
 
 from coordination.celery_outbox.core.states import ENDED, CeleryState
+from coordination.celery_outbox.operator.explanations import explain
 from coordination.celery_outbox.operator.labels import STATE_LABELS
 from coordination.celery_outbox.tables import CeleryMessage
+from coordination.translatable import Text
 
 from ..package import reverse_page
 
@@ -48,10 +50,13 @@ class CeleryMessageRow:
     queue: str
     state: str
     error: str
+    reason: str
     worker: str
     retries: int
     sends: int
     starts: int
+    losses: int
+    crashes: int
     created_us: int
     eta_ms: int | None
     sent_ms: int | None
@@ -69,10 +74,13 @@ class CeleryMessageRow:
             queue=stored.queue,
             state=stored.state,
             error=stored.error,
+            reason=stored.reason,
             worker=stored.worker,
             retries=stored.retries,
             sends=stored.sends,
             starts=stored.starts,
+            losses=stored.losses,
+            crashes=stored.crashes,
             created_us=stored.created_us,
             eta_ms=stored.eta_us // 1000 or None,
             sent_ms=stored.sent_us // 1000 or None,
@@ -90,6 +98,11 @@ class CeleryMessageRow:
         if not (self.started_ms and self.ended_ms):
             return None
         return max(0, self.ended_ms - self.started_ms)
+
+    @property
+    def explanation(self) -> Text | None:
+        """Why it was sent again, held, or ended without a run."""
+        return explain(self)
 
     @property
     def fingerprint(self) -> object:

@@ -1,5 +1,6 @@
 """Decides what the records of a queue's workers say about the messages that have left it."""
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
@@ -8,8 +9,12 @@ from coordination.celery_outbox.core.states import LEASE_S
 LEASE_US: Final = LEASE_S * 1_000_000
 HOLD_US: Final = 300 * 1_000_000
 """The lease of a message that waits in a worker. It ends early if that worker falls silent."""
+LATE_US: Final = 6 * 1_000_000
+"""A worker that has been silent for this long has missed a report."""
 WORKER_RETENTION_US: Final = 24 * 3600 * 1_000_000
 NEVER: Final = 2**62
+HOSTNAME_MAX: Final = 200
+"""How much of its host name a worker's name begins with."""
 
 
 class QueueWorker(NamedTuple):
@@ -25,9 +30,17 @@ class QueueWorker(NamedTuple):
     is_receiving: bool
     """Whether it could take a message, and knows of all that it has taken."""
 
+    name: str = ""
+    alive_us: int = 0
+    """When it was last seen on any queue. It may have stopped consuming from this one."""
+
     def is_silent(self, now_us: int) -> bool:
-        """Return whether its lease has ended."""
+        """Return whether its lease on this queue has ended."""
         return self.seen_us < now_us - LEASE_US
+
+    def is_dead(self, now_us: int) -> bool:
+        """Return whether it has fallen silent without returning its messages."""
+        return bool(self.prefetch) and max(self.seen_us, self.alive_us) < now_us - LEASE_US
 
 
 def first_claim_us(workers: Sequence[QueueWorker]) -> int:
@@ -42,8 +55,7 @@ def unclaimed_until_us(workers: Sequence[QueueWorker]) -> int:
 
 def last_crash_us(workers: Sequence[QueueWorker], *, now_us: int) -> int:
     """Return until when a worker may have taken messages that it has not returned, or 0."""
-    dead = (each for each in workers if each.prefetch and each.is_silent(now_us))
-    return max((each.seen_us + LEASE_US for each in dead), default=0)
+    return max((each.seen_us + LEASE_US for each in workers if each.is_dead(now_us)), default=0)
 
 
 def is_served(workers: Sequence[QueueWorker], *, now_us: int) -> bool:
@@ -51,19 +63,43 @@ def is_served(workers: Sequence[QueueWorker], *, now_us: int) -> bool:
     return any(each.claims and each.is_receiving and not each.is_silent(now_us) for each in workers)
 
 
-def unseen_prefetch(workers: Sequence[QueueWorker], *, sent_us: int, now_us: int) -> int:
-    """Return how many messages, sent from `sent_us` on, may be with dead or blocked workers."""
+def has_worker(workers: Sequence[QueueWorker], *, now_us: int) -> bool:
+    """Return whether a claiming worker is alive on the queue, even if it is busy."""
+    alive = (each for each in workers if each.claims and not each.is_silent(now_us))
+    return any(each.is_receiving or each.prefetch for each in alive)
+
+
+def dead_prefetch(workers: Sequence[QueueWorker], *, sent_us: int, now_us: int) -> int:
+    """Return how many messages that were sent at this time dead workers may have prefetched."""
+    dead = (each for each in workers if each.is_dead(now_us))
+    return sum(each.prefetch for each in dead if sent_us < each.seen_us + LEASE_US)
+
+
+def unreported_prefetch(workers: Sequence[QueueWorker], *, now_us: int) -> int:
+    """Return how many messages may wait in live workers that are blocked, stopping or late."""
+    alive = (each for each in workers if not each.is_silent(now_us))
     return sum(
-        each.prefetch
-        for each in workers
-        if each.seen_us + LEASE_US >= sent_us and (each.is_silent(now_us) or not each.is_receiving)
+        each.prefetch for each in alive if not each.is_receiving or each.seen_us < now_us - LATE_US
+    )
+
+
+def has_stranger(workers: Sequence[QueueWorker], hostnames: Sequence[str], *, now_us: int) -> bool:
+    """Return whether a queue's consumers, with these host names, include one without a record."""
+    recorded = [each for each in workers if each.prefetch or not each.is_silent(now_us)]
+    return any(
+        count > sum(f"{each.name}:".startswith(f"{hostname[:HOSTNAME_MAX]}:") for each in recorded)
+        for hostname, count in Counter(hostnames).items()
     )
 
 
 def prunable(workers: Sequence[QueueWorker], *, now_us: int) -> list[str]:
-    """Return the ids of former workers, except the first that claimed and the last that did not."""
+    """Return the ids of former workers, except those by which old messages are still judged.
+
+    These are the first that claimed, the last that did not, and the last that died.
+    """
+    old = [each for each in workers if each.seen_us < now_us - WORKER_RETENTION_US]
     claiming = sorted((each.since_us, each.id) for each in workers if each.claims)
     others = sorted((each.seen_us, each.id) for each in workers if not each.claims)
-    needed = {id_ for _, id_ in claiming[:1] + others[-1:]}
-    old = (each.id for each in workers if each.seen_us < now_us - WORKER_RETENTION_US)
-    return [id_ for id_ in old if id_ not in needed]
+    dead = sorted((each.seen_us, each.id) for each in old if each.is_dead(now_us))
+    needed = {id_ for _, id_ in claiming[:1] + others[-1:] + dead[-1:]}
+    return [each.id for each in old if each.id not in needed]

@@ -14,6 +14,8 @@ class SweepReason(StrEnum):
     EVICTED = auto()
     BROKER_HIDDEN = auto()
     """The broker does not show whether it has lost data."""
+    DATABASE_AWAY = auto()
+    """The run of a `@once` task could not reach its database."""
     OPERATOR = auto()
 
     # It was held.

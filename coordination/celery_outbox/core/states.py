@@ -22,7 +22,7 @@ class CeleryState(StrEnum):
     LOST = auto()
     """Concord will not send it again by itself."""
     HELD = auto()
-    """It vanished with so many others that the queue was probably purged."""
+    """No evidence says whether to send it again. It still runs if it turns up."""
 
     SUCCEEDED = auto()
     FAILED = auto()

@@ -13,6 +13,8 @@ class RowGroup(NamedTuple):
     tasks: tuple[str, ...]
     """Their names, the most frequent first."""
     error: str
+    reason: str = ""
+    """The most frequent `SweepReason`."""
 
 
 class FailedRun(NamedTuple):

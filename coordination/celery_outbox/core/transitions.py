@@ -30,11 +30,15 @@ class MessageEvent(Enum):
     """A worker has received a message whose row is missing."""
     CLAIM = auto()
     CLAIM_LOST = auto()
-    """Only if the task has never started, or may run again."""
+    """Only if the task has never started, may run again, or was given up as vanished."""
+    CLAIM_DROPPED = auto()
+    """Only if it was the sweeper that took the message for purged or dropped."""
     CLAIM_REDELIVERED = auto()
     """Only for the very copy of an `acks_late` task that the broker repeats."""
     RENEW_WAIT = auto()
     RENEW_RUN = auto()
+    SEE = auto()
+    """A worker has the message, which a purge has therefore missed."""
     END_HOLD = auto()
     """The message is no longer with the worker in which it has waited."""
     RELEASE = auto()
@@ -48,6 +52,8 @@ class MessageEvent(Enum):
     END_KILLED = auto()
     DROP = auto()
     """Celery has dropped the message without starting it."""
+    RECEIVE_UNGATED = auto()
+    """The task's own `Strategy` has taken the message, and will start it without a claim."""
     REVOKE = auto()
 
     SUSPECT_RUN = auto()
@@ -60,6 +66,10 @@ class MessageEvent(Enum):
     GIVE_UP = auto()
     EXPIRE = auto()
     HAND_OVER = auto()
+    CONFIRM_DROP = auto()
+    """A purge or a limit of its queue has removed the message."""
+    HOLD_FOREIGN = auto()
+    """No sweeper watches the broker for which the row was made."""
     PRUNE = auto()
 
     SEND_AGAIN = auto()
@@ -102,12 +112,14 @@ TRANSITIONS: Final[Mapping[MessageEvent, MessageTransition]] = {
     ),
     # A worker.
     MessageEvent.ADOPT: _move([], _HANDED_OVER),
-    MessageEvent.CLAIM: _move([_SAVED, _SENT, _HELD, _HANDED_OVER], _RUNNING),
+    MessageEvent.CLAIM: _move([_SAVED, _SENT, _HELD, _EXPIRED, _HANDED_OVER], _RUNNING),
+    MessageEvent.CLAIM_DROPPED: _move([_DISCARDED], _RUNNING),
     MessageEvent.CLAIM_LOST: _move([_LOST], _RUNNING),
     MessageEvent.CLAIM_REDELIVERED: _move([_RUNNING, _FAILED], _RUNNING),
     # A row is also held or lost if its worker was only cut off from the database for a while.
     MessageEvent.RENEW_WAIT: _move([_SENT, _HELD], _SENT),
     MessageEvent.RENEW_RUN: _move([_RUNNING, _LOST], _RUNNING),
+    MessageEvent.SEE: _move([_SENT], _SENT),
     MessageEvent.END_HOLD: _move([_SENT], _SENT),
     MessageEvent.RELEASE: _move([_RUNNING], _SENT),
     MessageEvent.FENCE: _move([_SENT], _SENT),
@@ -118,6 +130,7 @@ TRANSITIONS: Final[Mapping[MessageEvent, MessageTransition]] = {
         [_RUNNING], _LOST, CeleryState.SUCCEEDED, _FAILED, _RETRIED, _REVOKED
     ),
     MessageEvent.DROP: _move(DISCARDABLE, _LOST, _FAILED, _REVOKED, _EXPIRED),
+    MessageEvent.RECEIVE_UNGATED: _move(DISCARDABLE, _HANDED_OVER),
     MessageEvent.REVOKE: _move([_SAVED, _SENT, _HELD], _REVOKED),
     # The sweeper.
     MessageEvent.SUSPECT_RUN: _move([_RUNNING], _RUNNING),
@@ -129,6 +142,8 @@ TRANSITIONS: Final[Mapping[MessageEvent, MessageTransition]] = {
     MessageEvent.GIVE_UP: _move([_SENT], _LOST),
     MessageEvent.EXPIRE: _move([_SENT], _EXPIRED),
     MessageEvent.HAND_OVER: _move([_SENT], _HANDED_OVER),
+    MessageEvent.CONFIRM_DROP: _move([_SENT], _DISCARDED),
+    MessageEvent.HOLD_FOREIGN: _move([_SAVED, _SENT], _HELD),
     MessageEvent.PRUNE: _move(ENDED),
     # An operator.
     MessageEvent.SEND_AGAIN: _move(AWAITING_OPERATOR, _SAVED),

@@ -1,6 +1,10 @@
-"""Decides what becomes of the messages that have left a queue without starting."""
+"""Decides what becomes of the messages that have left a queue without starting.
 
-from collections.abc import Callable, Sequence
+A message is sent again only if evidence from after its last send accounts for all that have
+vanished with it. The reference has the table that `decide_fates` implements.
+"""
+
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import cached_property
@@ -8,12 +12,15 @@ from typing import Final, NamedTuple
 
 from coordination.celery_outbox.core import loss_rules
 from coordination.celery_outbox.core.loss_rules import LEASE_US, NEVER, QueueWorker
+from coordination.celery_outbox.core.reasons import SweepReason
 from coordination.celery_outbox.core.states import RESENDS_MAX
 
-PURGE_SIZE: Final = 100
-"""More unexplained losses than this, at once in one queue, are taken for a purge."""
-PURGE_WAIT_US: Final = 2 * LEASE_US
-"""How long a loss waits for the second check of others, with which it would be a purge."""
+DOUBT_SIZE: Final = 100
+"""How many messages of a queue an eviction accounts for, or a broker that shows nothing."""
+MARK_DELAY_US: Final = 2_000_000
+"""How long after its publish a message may be dated."""
+GROUP_WAIT_US: Final = 2 * LEASE_US
+"""How long a message waits for the second check of others, with which it would be held."""
 
 
 class GoneMessage(NamedTuple):
@@ -21,13 +28,18 @@ class GoneMessage(NamedTuple):
 
     id: str
     is_suspect: bool
-    due_us: int
+    created_us: int
     sent_us: int
+    seen_us: int
+    due_us: int
     eta_us: int
     expires_us: int
     losses: int
     has_payload: bool
-    precedes_purge: bool
+
+    def precedes(self, time_us: int) -> bool:
+        """Return whether it may have been published before a time."""
+        return self.created_us < time_us and self.sent_us < time_us + MARK_DELAY_US
 
 
 class MessageFate(Enum):
@@ -40,6 +52,28 @@ class MessageFate(Enum):
     GIVE_UP = auto()
     EXPIRE = auto()
     HAND_OVER = auto()
+    DISCARD = auto()
+
+
+class MessageVerdict(NamedTuple):
+    """A fate, and the reason that the task's page gives for it."""
+
+    fate: MessageFate
+    reason: SweepReason | None = None
+
+
+_WAIT: Final = MessageVerdict(MessageFate.WAIT)
+
+
+class BrokerEvidence(NamedTuple):
+    """What a broker has shown of its losses. A time is 0 if there was none."""
+
+    loss_us: int = 0
+    """It may have lost any message that was sent before this time."""
+    eviction_us: int = 0
+    """It has evicted keys until this time."""
+    is_hidden: bool = False
+    """Whether it can lose messages without a sign."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -48,8 +82,13 @@ class QueueEvidence:
 
     workers: Sequence[QueueWorker]
     now_us: int
-    loss_us: int
-    """The broker may have lost any message that was sent before this time."""
+    broker: BrokerEvidence
+    purge_us: int = 0
+    """When Celery last purged the queue."""
+    held_us: int = 0
+    """When a message that had vanished from the queue was last held."""
+    has_limit: bool = False
+    """Whether the app has told the broker to drop messages."""
 
     @cached_property
     def is_served(self) -> bool:
@@ -57,19 +96,27 @@ class QueueEvidence:
         return loss_rules.is_served(self.workers, now_us=self.now_us)
 
     @cached_property
+    def has_worker(self) -> bool:
+        """Whether a claiming worker is alive."""
+        return loss_rules.has_worker(self.workers, now_us=self.now_us)
+
+    @cached_property
     def crash_us(self) -> int:
         """A dead worker may have taken a message that was sent before this time."""
         return loss_rules.last_crash_us(self.workers, now_us=self.now_us)
 
     @cached_property
+    def unreported(self) -> int:
+        """How many messages live workers may have without saying so."""
+        return 2 * loss_rules.unreported_prefetch(self.workers, now_us=self.now_us)
+
+    @cached_property
     def _claims_us(self) -> tuple[int, int]:
         return loss_rules.unclaimed_until_us(self.workers), loss_rules.first_claim_us(self.workers)
 
-    def explains(self, message: GoneMessage) -> bool:
-        """Return whether a failure can account for any number of such messages."""
-        # No prefetch limit applies to messages with an ETA.
-        is_with_dead_worker = bool(message.eta_us) and message.sent_us < self.crash_us
-        return is_with_dead_worker or message.sent_us < self.loss_us
+    def is_purged(self, message: GoneMessage) -> bool:
+        """Return whether a purge has found the message in the queue, rather than in a worker."""
+        return message.precedes(self.purge_us) and message.seen_us < self.purge_us
 
     def may_have_run(self, message: GoneMessage) -> bool:
         """Return whether the message has probably reached a worker that keeps no record."""
@@ -77,75 +124,103 @@ class QueueEvidence:
         if message.sent_us < unclaimed_until_us or first_claim_us == NEVER:
             return True
         # It has waited for the first claiming worker, unless one without Concord came before.
-        return max(self.loss_us, self.crash_us) <= message.sent_us < first_claim_us
+        has_failed = message.precedes(self.broker.loss_us) or message.sent_us < self.crash_us
+        return message.sent_us < first_claim_us and not has_failed
+
+    def allowances(self, message: GoneMessage) -> dict[SweepReason, int]:
+        """Return how many vanished messages, with this one among them, each failure explains."""
+        found = {}
+        if message.sent_us < self.crash_us:
+            # Each process of a pool can have one more, which is acknowledged but not yet claimed.
+            found[SweepReason.WORKER_DIED] = 2 * loss_rules.dead_prefetch(
+                self.workers, sent_us=message.sent_us, now_us=self.now_us
+            )
+        if not message.losses and self.broker.is_hidden:
+            found[SweepReason.BROKER_HIDDEN] = DOUBT_SIZE
+        elif not message.losses and message.precedes(self.broker.eviction_us):
+            found[SweepReason.EVICTED] = DOUBT_SIZE
+        return found
 
 
-class QueueVerdict(NamedTuple):
-    """The outcome of one check of a queue."""
+class _GroupSize(NamedTuple):
+    """The messages of a queue that only counted evidence can explain."""
 
-    fates: dict[str, MessageFate]
-    purge_us: int
-    """The time before which a purge has happened that this check has found, or 0."""
+    suspected: int
+    confirmed: int
 
 
 def decide_fates(
-    messages: Sequence[GoneMessage],
-    evidence: QueueEvidence,
-    *,
-    now_us: int,
-    count_unidentified: Callable[[], int],
-) -> QueueVerdict:
+    messages: Sequence[GoneMessage], evidence: QueueEvidence, *, now_us: int
+) -> dict[str, MessageVerdict]:
     """Decide about a queue's messages. Each is a suspect for one lease first.
 
     Args:
         now_us: the time of the messages' database.
-        count_unidentified: returns how many messages in the queue belong to no other row.
     """
-    fates = {message.id: _fate_alone(message, evidence, now_us) for message in messages}
-    unexplained = [message for message in messages if fates[message.id] is None]
-    confirmed = [message for message in unexplained if _is_confirmed(message, now_us)]
-    shared, purge_us = MessageFate.WAIT, 0
-    if confirmed:
-        sent_us = min(message.sent_us for message in unexplained)
-        first_due_us = min(message.due_us for message in confirmed)
-        limit = PURGE_SIZE + loss_rules.unseen_prefetch(
-            evidence.workers, sent_us=sent_us, now_us=evidence.now_us
-        )
-        may_become_purge = len(unexplained) > limit and now_us < first_due_us + PURGE_WAIT_US
-        if len(confirmed) <= limit:
-            shared = MessageFate.WAIT if may_become_purge else MessageFate.RESEND
-        # A worker returns its messages to the queue at a shutdown, and those seem overtaken.
-        elif len(confirmed) > limit + count_unidentified():
-            shared, purge_us = MessageFate.HOLD, first_due_us - LEASE_US
-    final = {each.id: _apply(fates[each.id] or shared, each, evidence, now_us) for each in messages}
-    return QueueVerdict(final, purge_us)
+    alone = {message.id: _decide_alone(message, evidence, now_us) for message in messages}
+    group = [message for message in messages if alone[message.id] is None]
+    size = _GroupSize(len(group), sum(_is_confirmed(message, now_us) for message in group))
+    verdicts = {}
+    for message in messages:
+        if not _is_confirmed(message, now_us):
+            verdict = _WAIT if message.is_suspect else MessageVerdict(MessageFate.SUSPECT)
+        else:
+            verdict = alone[message.id] or _decide_in_group(message, evidence, size, now_us)
+        verdicts[message.id] = _limit_resend(verdict, message, evidence)
+    return verdicts
 
 
 def _is_confirmed(message: GoneMessage, now_us: int) -> bool:
     return message.is_suspect and message.due_us <= now_us
 
 
-def _fate_alone(message: GoneMessage, evidence: QueueEvidence, now_us: int) -> MessageFate | None:
-    """Return a message's fate, or None if that depends on how many others have vanished."""
+def _decide_alone(
+    message: GoneMessage, evidence: QueueEvidence, now_us: int
+) -> MessageVerdict | None:
+    """Return a message's verdict, or None if that depends on how many others have vanished."""
+    follows_loss = message.precedes(evidence.broker.loss_us)
     if 0 < message.expires_us <= now_us:
-        return MessageFate.EXPIRE
-    if evidence.may_have_run(message):
+        verdict = MessageVerdict(MessageFate.EXPIRE)
+    elif evidence.is_purged(message):
+        verdict = MessageVerdict(MessageFate.DISCARD, SweepReason.PURGED)
+    elif evidence.may_have_run(message):
         # Only an operator can tell whether it ran before the broker lost its data.
-        is_in_doubt = message.sent_us < evidence.loss_us and not message.eta_us
-        return MessageFate.GIVE_UP if is_in_doubt else MessageFate.HAND_OVER
-    if evidence.explains(message):
-        return MessageFate.RESEND
-    return MessageFate.HOLD if message.precedes_purge else None
+        is_in_doubt = follows_loss and not message.eta_us
+        verdict = MessageVerdict(MessageFate.GIVE_UP if is_in_doubt else MessageFate.HAND_OVER)
+    elif follows_loss:
+        verdict = MessageVerdict(MessageFate.RESEND, SweepReason.DATA_LOST)
+    elif evidence.has_limit:
+        # Only RabbitMQ has limits, and it returns a dead worker's messages by itself.
+        verdict = MessageVerdict(MessageFate.DISCARD, SweepReason.QUEUE_LIMIT)
+    elif message.eta_us and message.sent_us < evidence.crash_us:
+        # No prefetch limit applies to messages with an ETA.
+        verdict = MessageVerdict(MessageFate.RESEND, SweepReason.WORKER_DIED)
+    else:
+        verdict = None
+    return verdict
 
 
-def _apply(
-    fate: MessageFate, message: GoneMessage, evidence: QueueEvidence, now_us: int
-) -> MessageFate:
-    """Return what this check does to a message that has that fate."""
-    if not _is_confirmed(message, now_us):
-        return MessageFate.WAIT if message.is_suspect else MessageFate.SUSPECT
-    if fate is not MessageFate.RESEND:
-        return fate
+def _decide_in_group(
+    message: GoneMessage, evidence: QueueEvidence, size: _GroupSize, now_us: int
+) -> MessageVerdict:
+    allowances = evidence.allowances(message)
+    is_void = message.sent_us < evidence.held_us  # something else has been taking messages
+    explained = 0 if is_void else sum(allowances.values())
+    limit = explained + evidence.unreported
+    if size.confirmed > limit:
+        reason = SweepReason.TOO_MANY if allowances else SweepReason.NO_EVIDENCE
+        return MessageVerdict(MessageFate.HOLD, reason)
+    may_exceed = size.suspected > limit and now_us < message.due_us + GROUP_WAIT_US
+    if may_exceed or not explained:
+        return _WAIT
+    return MessageVerdict(MessageFate.RESEND, next(iter(allowances)))
+
+
+def _limit_resend(
+    verdict: MessageVerdict, message: GoneMessage, evidence: QueueEvidence
+) -> MessageVerdict:
+    if verdict.fate is not MessageFate.RESEND:
+        return verdict
     if message.losses >= RESENDS_MAX or not message.has_payload:
-        return MessageFate.GIVE_UP
-    return fate if evidence.is_served else MessageFate.WAIT
+        return MessageVerdict(MessageFate.GIVE_UP)
+    return verdict if evidence.has_worker else _WAIT

@@ -13,6 +13,7 @@ from django.utils.translation import gettext_lazy as _
 from coordination import conf
 from coordination.admin_base.columns import AdminColumns, encodable
 from coordination.admin_base.task_admin import BulkTaskAdmin
+from coordination.celery_outbox.operator.explanations import explain
 from coordination.celery_outbox.operator.labels import STATE_LABELS
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.django_db.introspection import writable_aliases
@@ -44,6 +45,7 @@ MESSAGE = AdminColumns(
         "sends": _("Sends"),
         "starts": _("Starts"),
         "error": _("Error"),
+        "reason": _("Reason"),
         "worker": _("Worker"),
         "args": _("Positional arguments"),
         "kwargs": _("Keyword arguments"),
@@ -55,6 +57,7 @@ MESSAGE = AdminColumns(
     },
     labels={"state": STATE_LABELS},
     readers={
+        "reason": lambda row: str(explain(row) or ""),
         **{name: _argument(name) for name in ("args", "kwargs")},
         **{
             column: _time(column)
@@ -126,7 +129,7 @@ class CeleryTaskAdmin(BulkTaskAdmin):
     search_help_text = _("Search by id, task name or error.")
     ordering = ("-created_us",)
     fieldsets = (
-        MESSAGE.fieldset(None, "task_id", "task", "state", "error", "queue", "worker"),
+        MESSAGE.fieldset(None, "task_id", "task", "state", "reason", "error", "queue", "worker"),
         MESSAGE.fieldset(None, "retries", "sends", "starts", "args", "kwargs"),
         MESSAGE.fieldset(_("Times"), "created_us", "eta_us", "sent_us", "started_us", "ended_us"),
     )

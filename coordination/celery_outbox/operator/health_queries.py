@@ -34,6 +34,7 @@ class _AgedRow(NamedTuple):
     task: str
     error: str
     age_us: int
+    reason: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +191,7 @@ def _by_queue(rows: Sequence[_AgedRow], *, is_capped: bool) -> list[RowGroup]:
             age_ms=max(row.age_us for row in group) // 1000,
             tasks=tuple(task for task, _count in Counter(row.task for row in group).most_common()),
             error=max(row.error for row in group),
+            reason=Counter(row.reason for row in group).most_common(1)[0][0],
         )
         for queue, group in by_queue.items()
     ]

@@ -3,49 +3,80 @@
 import logging
 from typing import Final
 
+from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.sweeper import saved_rows, surroundings
+from coordination.celery_outbox.sweeper.broker_records import UNWATCHED_US, BrokerAddresses
+from coordination.celery_outbox.sweeper.due_times import FirstDue
 from coordination.celery_outbox.sweeper.repository import DueMessages
 from coordination.celery_outbox.sweeper.vanished_messages import QueueCheck
 from coordination.celery_outbox.worker import broker_reports
-from coordination.connections import celery_addresses
+from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
 CHECK_S: Final = 2.0
+CHECK_SHARE: Final = 0.2
+"""The largest part of its time that the sweeper spends on checks, rather than on sending."""
 
 _check_at: dict[str, float] = {}
 
 
-def sweep(using: str, *, batch_size: int) -> int:
+def sweep(using: str, first_due: FirstDue, *, now_us: int, batch_size: int) -> int:
     """Find lost messages, send a batch of saved ones and prune. Return the largest batch's size."""
-    rows = DueMessages(using)
-    if clock.monotonic() >= _check_at.get(using, 0.0):
+    brokers = surroundings.addresses()
+    rows = DueMessages(using, brokers.own)
+    if (started_at := clock.monotonic()) >= _check_at.get(using, 0.0):
         try:
-            _find_lost(rows)
-        except CoordinationError as error:  # the heartbeats' store must not hold up sending
+            _hold_unwatched(rows, brokers, first_due, now_us)
+            _find_lost(rows, brokers, first_due, now_us)
+        except (CoordinationError, *DATABASE_ERRORS) as error:  # which must not hold up sending
             logger.warning("Could not search for lost Celery tasks in %r: %s", using, error)
-        _check_at[using] = clock.monotonic() + CHECK_S
-    brokers = ["", celery_addresses.of_app(surroundings.projects_app())]
-    sent = saved_rows.send(using, batch_size=batch_size, brokers=brokers, due_after_us=0)
-    return max(sent, rows.prune())
+        now = clock.monotonic()
+        _check_at[using] = max(now + CHECK_S, started_at + (now - started_at) / CHECK_SHARE)
+    first_saved_us = now_us if first_due.saved_us is None else first_due.saved_us
+    sent = saved_rows.send(
+        using, batch_size=batch_size, brokers=brokers.own, due_after_us=first_saved_us - 1
+    )
+    if first_due.ended_us is None:
+        return sent
+    return max(sent, rows.prune(now_us, first_us=first_due.ended_us))
 
 
-def _find_lost(rows: DueMessages) -> None:
-    now_us = rows.now_us()
-    if not rows.has_overdue(now_us):
+def _hold_unwatched(
+    rows: DueMessages, brokers: BrokerAddresses, first_due: FirstDue, now_us: int
+) -> None:
+    until_us, watched = now_us - UNWATCHED_US, {*brokers.own, *brokers.others}
+    firsts_us = {CeleryState.SAVED: first_due.saved_us, CeleryState.SENT: first_due.sent_us}
+    for state, first_us in firsts_us.items():
+        if first_us is None or first_us > until_us:
+            continue
+        if held := rows.hold_unwatched(
+            state, first_us=first_us, until_us=until_us, watched=watched
+        ):
+            logger.warning(
+                "%d Celery tasks were made for a broker that no sweeper watches. They are held "
+                "until an operator sends them to this broker or discards them.",
+                held,
+            )
+
+
+def _find_lost(
+    rows: DueMessages, brokers: BrokerAddresses, first_due: FirstDue, now_us: int
+) -> None:
+    if first_due.running_us is None and first_due.sent_us is None:
         return
     if not broker_reports.apply_all(surroundings.projects_app(), rows.using):
         return  # a later report may account for a silent run
-    resent, lost = rows.expire_runs(now_us)
-    if resent or lost:
-        logger.warning(
-            "Workers have stopped during Celery tasks: %d are sent again, and %d are lost.",
-            resent,
-            lost,
-        )
-    if waiting := rows.waiting_queues(now_us):
-        seen = surroundings.read(waiting)
+    if (first_us := first_due.running_us) is not None:
+        resent, lost = rows.expire_runs(now_us, first_us=first_us, other_brokers=brokers.others)
+        if resent or lost:
+            logger.warning(
+                "Workers have stopped during Celery tasks: %d are sent again, and %d are lost.",
+                *(resent, lost),
+            )
+    if first_due.sent_us is not None and (waiting := rows.waiting_queues()):
+        seen = surroundings.read(waiting, brokers)
         for queue, priorities in waiting.items():
             QueueCheck(rows, queue, priorities, seen, now_us).run()

@@ -5,13 +5,12 @@ import threading
 from typing import Final
 
 from coordination import conf
-from coordination.celery_outbox.core.states import ENDED, UNFINISHED
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import TABLE
+from coordination.celery_outbox.sweeper import due_times
+from coordination.celery_outbox.sweeper.due_times import DueSearch
 from coordination.celery_outbox.sweeper.repository import has_outbox
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.introspection import writable_aliases
-from coordination.connections.postgresql.index_hint import BY_INDEX
 from coordination.observing.database_jobs import DatabaseJob
 from coordination.observing.polling_loop import DueWork, PollIntervals, run_loop
 
@@ -19,21 +18,15 @@ logger = logging.getLogger(__name__)
 
 BATCH_SIZE: Final = 100
 WATCH_S: Final = 3.0
-_STATES: Final = " UNION ALL ".join(f"SELECT '{state}' AS state" for state in UNFINISHED + ENDED)
-_NEXT_DUE_US: Final = f"""
-min((SELECT due_us FROM {TABLE} WHERE node = %(node)s AND state = s.state
-    ORDER BY due_us LIMIT 1))"""
-_IS_DUE: Final = f"SELECT {_NEXT_DUE_US} <= {{now}} FROM ({_STATES}) s {BY_INDEX}"
+
+_searches: Final[dict[str, DueSearch]] = {}
 
 
 def job() -> DatabaseJob:
     """Return the job that sends, resends and prunes the Celery tasks of a database."""
     settings = conf.current()
-    next_due_us = _NEXT_DUE_US % {"node": f"'{settings.node}'"}  # a node's name has no quotes
-    # The hint affects all that is polled with this, and only the setting makes the table grow.
-    hint = BY_INDEX if settings.celery_outbox else ""
     work = DueWork(
-        sql=f"SELECT to_timestamp({next_due_us} / 1e6) FROM ({_STATES}) s {hint}",
+        sql=due_times.poll_sql(settings.node, is_enabled=bool(settings.celery_outbox)),
         poll_s=1.0 if settings.celery_outbox else 10.0,
         batch=BATCH_SIZE,
         table=TABLE,
@@ -45,16 +38,18 @@ def step(using: str) -> int:
     """Do one batch of the work that is due in a database, and return its size."""
     if not has_outbox(using):
         return 0
-    if not PortableSql(using).value(_IS_DUE):
+    first_due, now_us = _searches.setdefault(using, DueSearch(using)).find()
+    if all(due_us is None for due_us in first_due):
         return 0
     # Only now, because this imports Celery.
     from coordination.celery_outbox.sweeper import due_rows
 
-    return due_rows.sweep(using, batch_size=BATCH_SIZE)
+    return due_rows.sweep(using, first_due, now_us=now_us, batch_size=BATCH_SIZE)
 
 
 def sweep_all() -> None:
     """Do the work that is due in every database."""
+    _searches.clear()
     for using in writable_aliases():
         try:
             while step(using) >= BATCH_SIZE:

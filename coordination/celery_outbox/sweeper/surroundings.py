@@ -1,33 +1,35 @@
 """Reads what the sweeper must know of the broker and its workers, and keeps it on record."""
 
-from collections.abc import Collection, Mapping
+import logging
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
 from celery import current_app
 
-from coordination import conf
-from coordination.celery_outbox import queue_workers
+from coordination.celery_outbox import purges, queue_workers
 from coordination.celery_outbox.core import loss_rules
 from coordination.celery_outbox.core.loss_rules import QueueWorker
+from coordination.celery_outbox.core.vanishing import BrokerEvidence
 from coordination.celery_outbox.queue_workers import WorkerSighting
+from coordination.celery_outbox.sweeper import broker_records
+from coordination.celery_outbox.sweeper.broker_records import BrokerAddresses
 from coordination.celery_outbox.sweeper.repository import DueMessages, has_outbox
 from coordination.celery_support import application
 from coordination.celery_support.backlog import count_messages
-from coordination.connections import celery_markers
+from coordination.connections import celery_addresses, celery_consumers
 from coordination.connections.celery_broker import TIMEOUT_S, broker_of
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.introspection import writable_aliases
+from coordination.exceptions import CoordinationError
 from coordination.workers.heartbeat_store import get_heartbeat_store
 from coordination.workers.types import ProcessKind
 
-_READ: Final = "SELECT server_id, loss_us FROM concord_celery_broker WHERE node = %(node)s"
-_INSERT: Final = """
-{insert} concord_celery_broker (node, server_id, loss_us) VALUES (%(node)s, %(server_id)s, 0)
-{unless_present}"""
-_NOTE_LOSS: Final = """
-UPDATE concord_celery_broker SET server_id = %(server_id)s, loss_us = {now} WHERE node = %(node)s"""
+logger = logging.getLogger(__name__)
+
+_STRANGER: Final = "without Concord"
+"""The name under which the workers are recorded that only Celery's remote control shows."""
 
 _without_holds: Final[set[tuple[str, int]]] = set()
 """The silent workers whose holds this process has ended."""
@@ -40,8 +42,8 @@ class Surroundings:
     depths: Mapping[str, int]
     workers: Mapping[str, list[QueueWorker]]
     now_us: int
-    loss_us: int
-    """The broker may have lost any message that was sent before this time."""
+    broker: BrokerEvidence
+    purges_us: Mapping[str, int]
 
 
 def projects_app() -> Any:
@@ -50,14 +52,47 @@ def projects_app() -> Any:
     return current_app
 
 
-def read(queues: Collection[str]) -> Surroundings:
+def addresses() -> BrokerAddresses:
+    """Return which brokers this sweeper watches, and which other sweepers do."""
+    return broker_records.addresses(projects_app())
+
+
+def read(queues: Collection[str], brokers: BrokerAddresses) -> Surroundings:
     """Read the depths of these queues, and then whatever could explain them."""
-    count = partial(count_messages, names=list(queues))
-    depths = broker_of(projects_app(), reading=True).read(count, timeout_s=TIMEOUT_S)
-    loss_us = _check_for_loss()
+    app, count = projects_app(), partial(count_messages, names=list(queues))
+    depths = broker_of(app, reading=True).read(count, timeout_s=TIMEOUT_S)
+    broker = broker_records.check_for_loss(app)
     _copy_heartbeats()
-    workers, now_us = queue_workers.read()
-    return Surroundings(depths=depths, workers=workers, now_us=now_us, loss_us=loss_us)
+    workers, now_us = queue_workers.read(other_brokers=brokers.others)
+    return Surroundings(
+        depths=depths,
+        workers=workers,
+        now_us=now_us,
+        broker=broker,
+        purges_us=purges.read(brokers.own),
+    )
+
+
+def find_stranger(queue: str, workers: Sequence[QueueWorker], *, now_us: int) -> QueueWorker | None:
+    """Record and return a worker without Concord, if one says that it consumes from a queue."""
+    app = projects_app()
+    ask = partial(celery_consumers.hostnames, app=app, queue=queue)
+    try:
+        hostnames = broker_of(app).read(ask, timeout_s=TIMEOUT_S)
+    except CoordinationError as error:  # the broker may forbid remote control
+        logger.info("Could not ask the workers of the Celery queue %r: %s", queue, error)
+        return None
+    if not loss_rules.has_stranger(workers, hostnames, now_us=now_us):
+        return None
+    sighting = WorkerSighting(
+        worker=_STRANGER,
+        up_us=0,
+        claims=False,
+        is_receiving=True,
+        broker=celery_addresses.of_app(app),
+    )
+    queue_workers.record(sighting, [queue])
+    return QueueWorker("", now_us, now_us, prefetch=0, claims=False, is_receiving=True)
 
 
 def watch() -> int:
@@ -67,9 +102,10 @@ def watch() -> int:
     for of_queue in workers.values():
         queue_workers.prune(loss_rules.prunable(of_queue, now_us=now_us))
     _end_holds_of_silent_workers()
-    projects_app()
+    app = projects_app()
     if application.has_broker():
-        _check_for_loss()
+        broker_records.check_for_loss(app)
+        broker_records.learn_addresses(app)
     return 0
 
 
@@ -86,28 +122,6 @@ def _end_holds_of_silent_workers() -> None:
                 failures += 1
         if not failures:
             _without_holds.add(worker)
-
-
-def _check_for_loss() -> int:
-    """Return when the broker was last seen to have lost data, or 0.
-
-    A message in a queue of its own is the evidence. A purge leaves it, and a flush or a restart
-    does not.
-    """
-    sql, broker = queue_workers.own_database(), broker_of(projects_app())
-    name = f"concord.{conf.current().node}.marker"
-    marker = broker.read(partial(celery_markers.inspect, name=name), timeout_s=TIMEOUT_S)
-    if marker is None:
-        return 0
-    known = sql.rows(_READ)
-    if known and marker.is_present and known[0][0] == marker.server_id:
-        return int(known[0][1])
-    if known:
-        sql.change(_NOTE_LOSS, server_id=marker.server_id)
-    if not marker.is_present:
-        broker.read(partial(celery_markers.plant, name=name), timeout_s=TIMEOUT_S)
-    sql.change(_INSERT, server_id=marker.server_id)
-    return int(sql.rows(_READ)[0][1])
 
 
 def _copy_heartbeats() -> None:

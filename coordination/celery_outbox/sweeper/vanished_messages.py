@@ -1,17 +1,26 @@
 """Finds the messages that have left a queue without starting, and applies their fates."""
 
 import logging
+from collections import defaultdict
 from collections.abc import Sequence
-from functools import partial
+from dataclasses import replace
 from typing import Final
 
 from coordination.celery_outbox.core import vanishing
-from coordination.celery_outbox.core.loss_rules import NEVER
+from coordination.celery_outbox.core.loss_rules import LEASE_US, NEVER
+from coordination.celery_outbox.core.reasons import SweepReason
 from coordination.celery_outbox.core.states import LossReason
 from coordination.celery_outbox.core.transitions import MessageEvent
-from coordination.celery_outbox.core.vanishing import GoneMessage, MessageFate, QueueEvidence
+from coordination.celery_outbox.core.vanishing import (
+    GoneMessage,
+    MessageFate,
+    MessageVerdict,
+    QueueEvidence,
+)
+from coordination.celery_outbox.sweeper import surroundings
 from coordination.celery_outbox.sweeper.repository import RESEND, SUSPECT, DueMessages
 from coordination.celery_outbox.sweeper.surroundings import Surroundings
+from coordination.connections import celery_routes
 
 logger = logging.getLogger(__name__)
 
@@ -28,15 +37,23 @@ _CHANGES: Final = {
     MessageFate.GIVE_UP: (MessageEvent.GIVE_UP, _VANISHED),
     MessageFate.EXPIRE: (MessageEvent.EXPIRE, ""),
     MessageFate.HAND_OVER: (MessageEvent.HAND_OVER, ""),
+    MessageFate.DISCARD: (MessageEvent.CONFIRM_DROP, ""),
 }
 _WARNINGS: Final = {
-    MessageFate.RESEND: "%d tasks have vanished from the Celery queue %r, and are sent again.",
-    MessageFate.GIVE_UP: "%d tasks have vanished from the Celery queue %r, and are lost.",
+    MessageFate.RESEND: "%d tasks have vanished from the Celery queue %r, and are sent again (%s).",
+    MessageFate.GIVE_UP: "%d tasks have vanished from the Celery queue %r, and are lost (%s).",
     MessageFate.HOLD: (
-        "%d tasks have vanished from the Celery queue %r, probably in a purge. They are held "
-        "until an operator sends them again or discards them."
+        "%d tasks have vanished from the Celery queue %r, and no failure accounts for them (%s). "
+        "They are held until an operator sends them again or discards them."
     ),
 }
+_MAY_BE_A_STRANGERS: Final = (
+    *(SweepReason.NO_EVIDENCE, SweepReason.TOO_MANY),
+    *(SweepReason.EVICTED, SweepReason.BROKER_HIDDEN),
+)
+
+_empty_us: Final[dict[tuple[str, str], int]] = {}
+"""When each queue was last seen empty, by the clock of each database."""
 
 
 class QueueCheck:
@@ -57,25 +74,46 @@ class QueueCheck:
         self._depth = seen.depths[queue]
         self._now_us = now_us
         self._evidence = QueueEvidence(
-            workers=seen.workers.get(queue, []), now_us=seen.now_us, loss_us=seen.loss_us
+            workers=seen.workers.get(queue, []),
+            now_us=seen.now_us,
+            broker=seen.broker,
+            purge_us=seen.purges_us.get(queue, 0),
         )
 
     def run(self) -> None:
         """Settle the messages that are gone for the second time, and mark those that are new."""
+        if not self._depth:
+            _empty_us[self._rows.using, self._queue] = self._now_us
         gone = [message for priority in self._priorities for message in self._gone(priority)]
-        verdict = vanishing.decide_fates(
-            gone,
+        ids_by_verdict = defaultdict(list)
+        for id_, verdict in self._decide(gone).items() if gone else ():
+            ids_by_verdict[verdict].append(id_)
+        for verdict, ids in ids_by_verdict.items():
+            if verdict.fate is not MessageFate.WAIT:
+                self._apply(verdict, ids)
+
+    def _decide(self, gone: Sequence[GoneMessage]) -> dict[str, MessageVerdict]:
+        evidence = replace(
             self._evidence,
-            now_us=self._now_us,
-            count_unidentified=partial(self._count_unidentified, len(gone)),
+            held_us=self._rows.last_held_us(self._queue),
+            has_limit=celery_routes.drops_messages(surroundings.projects_app(), self._queue),
         )
-        for priority in self._priorities if verdict.purge_us else ():
-            self._rows.note_purge(self._queue, priority, before_us=verdict.purge_us)
-        for fate, (event, changes) in _CHANGES.items():
-            ids = [id_ for id_, each in verdict.fates.items() if each is fate]
-            changed = self._rows.change_overdue(ids, event, changes, now_us=self._now_us)
-            if changed and fate in _WARNINGS:
-                logger.warning(_WARNINGS[fate], changed, self._queue)
+        verdicts = vanishing.decide_fates(gone, evidence, now_us=self._now_us)
+        if any(verdict.reason in _MAY_BE_A_STRANGERS for verdict in verdicts.values()):
+            workers, now_us = evidence.workers, evidence.now_us
+            if stranger := surroundings.find_stranger(self._queue, workers, now_us=now_us):
+                evidence = replace(evidence, workers=[*workers, stranger])
+                return vanishing.decide_fates(gone, evidence, now_us=self._now_us)
+        return verdicts
+
+    def _apply(self, verdict: MessageVerdict, ids: Sequence[str]) -> None:
+        event, changes = _CHANGES[verdict.fate]
+        if verdict.fate is not MessageFate.SUSPECT:
+            changes = ", ".join(filter(None, [changes, f"reason = '{verdict.reason or ''}'"]))
+        changed = self._rows.change_overdue(ids, event, changes, now_us=self._now_us)
+        if changed and verdict.fate in _WARNINGS:
+            reason = verdict.reason or LossReason.VANISHED
+            logger.warning(_WARNINGS[verdict.fate], changed, self._queue, reason)
 
     def _gone(self, priority: int) -> list[GoneMessage]:
         before_us = self._gone_before(priority)
@@ -85,7 +123,10 @@ class QueueCheck:
         """Return the time before which every message of this priority has left the queue."""
         if not self._depth:
             return NEVER
-        before_us = self._rows.last_started_us(self._queue, priority) - OVERTAKEN_US
+        overtaken_us = self._rows.last_started_us(self._queue, priority) - OVERTAKEN_US
+        # After a loss, the messages that are sent again must not delay the others.
+        empty_us = _empty_us.get((self._rows.using, self._queue), 0)
+        before_us = max(overtaken_us, min(empty_us, self._evidence.broker.loss_us + LEASE_US))
         if self._evidence.is_served or self._depth >= COUNT_MAX:
             return before_us
         # No worker records any start, but the queue can hold only the newest messages.
@@ -93,8 +134,3 @@ class QueueCheck:
             self._queue, priority, self._depth, now_us=self._now_us
         )
         return max(before_us, oldest_us)
-
-    def _count_unidentified(self, gone: int) -> int:
-        depth = min(self._depth, COUNT_MAX)
-        others = self._rows.count_sent(self._queue, limit=gone + depth) - gone
-        return depth - max(others, 0)

@@ -5,45 +5,66 @@ import secrets
 from collections import defaultdict, deque
 from collections.abc import Collection
 from dataclasses import replace
+from datetime import datetime
+from itertools import islice
 from typing import Any, Final
 
 from coordination import conf
-from coordination.celery_outbox import queue_workers
-from coordination.celery_outbox.core.loss_rules import HOLD_US, LEASE_US
+from coordination.celery_outbox import purges, queue_workers
+from coordination.celery_outbox.core.loss_rules import HOLD_US, HOSTNAME_MAX, LEASE_US
 from coordination.celery_outbox.core.row_header import RowHeader
 from coordination.celery_outbox.portable_sql import UnpooledSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.worker import requests
+from coordination.celery_outbox.worker.busy_time import BusyTime
 from coordination.celery_outbox.worker.repository import ClaimedMessages
-from coordination.connections import celery_compat
+from coordination.connections import celery_addresses, celery_compat, celery_requests
 from coordination.runtime import clock
 
 PREFETCH_MAX: Final = 2**31 - 1
 RECENT_MAX: Final = 10_000
+POLL_DELAY_S: Final = 2.0
+"""A reply to a BRPOP that is this late may have been lost, with a message."""
+BLOCKED_SHARE: Final = 0.5
+"""A consumer that waits for its pool for more of its time may not have read all its messages."""
+ADDRESS_SAMPLE: Final = 20
+_NO_QUEUE: Final = ""
+"""Shows that a worker is alive while it consumes from no queue."""
 
 
 class WorkerLeases:
     """One worker's leases. Each database's recorder renews those of its own rows."""
 
     def __init__(self, hostname: str) -> None:
-        self.name = f"{hostname[:200]}:{os.getpid()}:{secrets.token_hex(4)}"
+        self.name = f"{hostname[:HOSTNAME_MAX]}:{os.getpid()}:{secrets.token_hex(4)}"
         self.consumer: Any = None
         """None until the worker has connected to its broker."""
         self.is_stopping = False
+        self.blocked_time = BusyTime()
+        """The time in which the consumer waits for its pool."""
+        self.addresses: set[str] = set()
+        """The addresses that are known to lead to this worker's broker."""
         self._started_at = clock.monotonic()
         self._revoked: dict[str, set[str]] = defaultdict(set)
         """The revocations that each database knows of."""
         self._held: dict[str, set[str]] = defaultdict(set)
         """The rows of the messages that were waiting at the last renewal."""
         self._received: dict[str, deque[str]] = defaultdict(lambda: deque(maxlen=RECENT_MAX))
-        self._blocking: list[Any] = []
+        self._countdowns: dict[str, dict[str, float]] = defaultdict(dict)
+        """The ETA of each message that is not due yet. Its row needs no lease until then."""
+        self._purge_us = 0
+        self._seen_purge_us: dict[str, int] = defaultdict(int)
+        self._queues: list[str] = []
+        self._all_queues: set[str] = set()
         self._restarts = 0
         self._last_sighting: WorkerSighting | None = None
         self._is_announced = False
 
-    def note_received(self, row: RowHeader) -> None:
+    def note_received(self, row: RowHeader, *, eta: datetime | None = None) -> None:
         """Note that this worker has received a message."""
         self._received[row.using].append(row.id)
+        if eta is not None:
+            self._countdowns[row.using][row.id] = eta.timestamp()
 
     def renew(self, using: str, claimed: Collection[str]) -> None:
         """Renew the leases in a database, where this worker has claimed these rows."""
@@ -54,7 +75,9 @@ class WorkerLeases:
         rows.renew(sorted(running), worker=self.name)
         if using == conf.current().transactions.using:
             self._announce()
+            self._purge_us = purges.latest_us()
         self._hold_waiting(rows, using, running)
+        self._outlast_purge(rows, using)
         revoked = celery_compat.revoked_ids()
         rows.revoke(sorted(revoked - self._revoked[using]))
         self._revoked[using] = revoked
@@ -74,8 +97,12 @@ class WorkerLeases:
         return {*claimed, *_unclaimed_rows(celery_compat.active_requests(), using)}
 
     def queues(self) -> list[str]:
-        """Return the names of this worker's queues."""
-        return list(self.consumer.app.amqp.queues.consume_from)
+        """Return the names of this worker's queues, or its last ones if it is disconnected."""
+        is_connected = self.consumer.task_consumer is not None
+        if is_connected and not celery_compat.is_shutting_down():
+            self._queues = celery_compat.consumed_queues(self.consumer)
+            self._all_queues.update(self._queues)
+        return self._queues
 
     def up_us(self) -> int:
         """Return for how long this worker has run."""
@@ -85,8 +112,11 @@ class WorkerLeases:
         received = self._received[using]
         recent = {received.popleft() for _ in range(len(received))}
         waiting = _unclaimed_rows(celery_compat.held_requests(self.consumer), using) - running
+        if recent:
+            self.addresses |= rows.brokers(list(islice(recent, ADDRESS_SAMPLE)))
         if self.is_stopping:
             waiting = set()
+            rows.see(sorted(recent))
         elif celery_compat.is_shutting_down():
             # Celery then forgets its prefetched messages long before it returns them.
             waiting |= (self._held[using] | recent) - running
@@ -98,26 +128,44 @@ class WorkerLeases:
         rows.end_holds(sorted(self._held[using] - waiting - running), holder=holder)
         self._held[using] = waiting
 
+    def _outlast_purge(self, rows: ClaimedMessages, using: str) -> None:
+        """Show that a purge has missed this worker's messages, so that they survive its death."""
+        countdowns, purge_us = self._countdowns[using], self._purge_us
+        if purge_us != self._seen_purge_us[using]:
+            rows.see(sorted({*self._held[using], *countdowns.copy()}))
+            self._seen_purge_us[using] = purge_us
+        now_s = clock.time_ms() / 1000
+        for id_, eta_s in countdowns.copy().items():
+            if eta_s < now_s:
+                del countdowns[id_]
+
     def _announce(self) -> None:
-        blocking = celery_compat.requests_blocking_the_loop(self.consumer)
-        is_blocked = any(request in self._blocking for request in blocking)
-        self._blocking = blocking
+        consumer, queues = self.consumer, self.queues()
+        is_blocked = self.blocked_time.take_share() > BLOCKED_SHARE
+        is_blocked &= celery_requests.is_fed_by_blocking_calls(consumer)
         is_leaving = self.is_stopping or celery_compat.is_shutting_down()
-        prefetch = celery_compat.prefetch_count(self.consumer) or PREFETCH_MAX
+        prefetch = celery_compat.prefetch_count(consumer) or PREFETCH_MAX
         sighting = WorkerSighting(
             worker=self.name,
             up_us=self.up_us(),
             prefetch=0 if self.is_stopping else min(prefetch, PREFETCH_MAX),
             is_receiving=not is_blocked and not is_leaving,
+            broker=celery_addresses.of_app(consumer.app),
         )
-        restarts, last = self.consumer.restart_count, self._last_sighting
+        restarts, last = consumer.restart_count, self._last_sighting
         if last is not None and restarts != self._restarts:
             # What a broken connection had prefetched is as lost as with a dead worker.
             broken = replace(last, worker=f"{self.name}:{restarts}", is_receiving=False)
-            queue_workers.record(broken, self.queues())
+            queue_workers.record(broken, self._all_queues)
+        if not is_blocked and celery_compat.poll_delay_s(consumer) > POLL_DELAY_S:
+            # kombu replaces a silent connection without telling Celery.
+            silent = replace(sighting, worker=f"{self.name}:poll", prefetch=1, is_receiving=False)
+            queue_workers.record(replace(silent, ago_us=LEASE_US), queues)
         self._restarts = restarts
         self._last_sighting = sighting
-        queue_workers.record(sighting, self.queues())
+        announced = {*queues, *self._all_queues} if self.is_stopping else queues
+        queue_workers.record(sighting, announced or [_NO_QUEUE])
+        self.addresses.add(sighting.broker)
         self._is_announced = True
 
 

@@ -18,6 +18,7 @@ from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.worker import requests
 from coordination.celery_outbox.worker.gate import ClaimGate
 from coordination.celery_outbox.worker.leases import WorkerLeases
+from coordination.celery_outbox.worker.own_strategies import OwnStrategies
 from coordination.celery_outbox.worker.recorder import Availability, DatabaseRecorder
 from coordination.celery_outbox.worker.reporter import WorkerReporter
 from coordination.celery_outbox.worker.repository import ClaimedMessages
@@ -52,6 +53,9 @@ class WorkerOutbox:
             recorders=lambda: list(self._recorders.copy().values()),
             receive_endings=self._receive_endings,
         )
+        self.own_strategies = OwnStrategies(
+            recorder_of=self.recorder_of, note_unrecorded=self._reporter.note_unrecorded
+        )
 
     def connect(self, consumer: Any, start: Callable[[Any], Any]) -> None:
         """Serve a consumer that has connected to its broker. `start` feeds its pool."""
@@ -75,10 +79,18 @@ class WorkerOutbox:
         if self.gate is not None and (row := requests.row_of(request.request_dict)) is not None:
             request.request_dict.pop(requests.GRANT_KEY, None)
             request.request_dict[requests.WORKER_KEY] = self._leases.name
-            self._leases.note_received(row)
+            self._leases.note_received(row, eta=request.eta)
             if self.recorder_of(row.using).availability is Availability.UNUSABLE:
                 self._reporter.note_unrecorded(row.using)
-            self.gate.receive(request, row)
+            if self.own_strategies.passes_gate(request.name):
+                self.gate.receive(request, row)
+
+    def submit(self, request: Any) -> None:
+        """Pass a due request to the gate, in which the consumer may have to wait."""
+        assert self.gate is not None
+        self.own_strategies.note_gated(request.name)
+        with self._leases.blocked_time:
+            self.gate.submit(request)
 
     def recorder_of(self, using: str) -> DatabaseRecorder:
         """Return a database's recorder, which starts at its first use."""

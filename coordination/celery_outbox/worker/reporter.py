@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from coordination import runtime
+from coordination.celery_outbox import address_reports
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.worker import broker_reports
 from coordination.celery_outbox.worker.leases import WorkerLeases
@@ -41,6 +42,7 @@ class WorkerReporter:
         self._receive_endings = receive_endings
         self._unrecorded: set[str] = set()
         """The databases of the messages that have lately arrived, and will run without a claim."""
+        self._reported_addresses: set[str] = set()
         self._runs_at: dict[str, float] = defaultdict(lambda: -math.inf)
         self._sighting_at: dict[str, float] = defaultdict(lambda: -math.inf)
         self._polled_at = clock.monotonic()
@@ -70,6 +72,7 @@ class WorkerReporter:
                 for recorder in self._recorders():
                     self._report_runs(recorder, is_last=is_last)
                     self._report_unrecorded(recorder.using, is_last=is_last)
+                self._report_addresses()
             except CoordinationError as error:
                 logger.debug("The worker could not report through the broker: %s", error)
                 self._stop.wait(1)
@@ -110,6 +113,11 @@ class WorkerReporter:
             broker_reports.send_sighting(self._app, using, sighting, leases.queues())
             self._unrecorded.discard(using)
             self._sighting_at[using] = now
+
+    def _report_addresses(self) -> None:
+        for address in self._leases.addresses.copy() - self._reported_addresses:
+            address_reports.send(self._app, address)
+            self._reported_addresses.add(address)
 
     def _renew_in_stall(self) -> bool:
         """Run in a native thread, without any of gevent's locks. Return whether to go on."""

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from coordination import conf
 from coordination.celery_outbox import row_sql
+from coordination.celery_outbox.core.reasons import SweepReason
 from coordination.celery_outbox.core.states import CeleryState, LossReason
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.message_runs import OnceRecord
@@ -39,7 +40,10 @@ started_us = {{now}}, ended_us = 0, due_us = {LEASE_END}, state = {target(Messag
 _MAY_CLAIM: Final = f"""
 id = %(id)s AND owner <> %(owner)s AND (
     {allows(MessageEvent.CLAIM)}
-    OR {allows(MessageEvent.CLAIM_LOST)} AND (starts = 0 OR %(may_rerun)s)
+    OR {allows(MessageEvent.CLAIM_LOST)}
+        AND (starts = 0 OR %(may_rerun)s OR error = '{LossReason.VANISHED}')
+    OR {allows(MessageEvent.CLAIM_DROPPED)}
+        AND reason IN ('{SweepReason.PURGED}', '{SweepReason.QUEUE_LIMIT}')
     OR {allows(MessageEvent.CLAIM_REDELIVERED)} AND %(is_redelivered)s AND copy_id = %(copy_id)s)"""
 _CLAIM: Final = f"UPDATE {INDEXED_TABLE} SET {_CLAIM_SETS} WHERE {_MAY_CLAIM}"
 _CLAIMED: Final = "crashes, previous_worker, payload IS NOT NULL"
@@ -55,10 +59,10 @@ _CHANGES: Final = {
     MessageEvent.REQUEUE: f"sent_us = {{now}}, due_us = {LEASE_END}",
     MessageEvent.RELEASE: f"""
 starts = starts - 1, started_us = CASE WHEN previous_worker = '' THEN 0 ELSE started_us END,
-worker = previous_worker, is_suspect = false, due_us = {LEASE_END}""",
+worker = previous_worker, is_suspect = false, seen_us = {{now}}, due_us = {LEASE_END}""",
     MessageEvent.RERUN: """
-crashes = crashes + %(crashes)s, error = %(error)s, is_suspect = false, owner = '',
-due_us = {now} + %(delay_us)s""",
+crashes = crashes + %(crashes)s, error = %(error)s, reason = %(reason)s, is_suspect = false,
+owner = '', due_us = {now} + %(delay_us)s""",
 }
 """The assignments of each ending that applies only to its own claim."""
 _FENCE: Final = row_sql.update(
@@ -79,14 +83,18 @@ WHERE id {{among}} AND {{unflushed}} AND ({allows(MessageEvent.RENEW_WAIT)}
 _HOLD: Final = row_sql.update(
     MessageEvent.RENEW_WAIT,
     """due_us = {greatest}(due_us, {now} + %(hold_us)s), owner = %(holder)s, is_suspect = false,
-    ended_us = 0, error = ''""",
+    seen_us = {now}, ended_us = 0, error = ''""",
     where="id {among} AND (is_suspect OR due_us < {now} + %(half_us)s) AND {unflushed}",
 )
 _END_HOLD: Final = row_sql.update(
     MessageEvent.END_HOLD,
-    f"owner = '', due_us = {WAIT_END}",
+    f"owner = '', seen_us = {{now}}, due_us = {WAIT_END}",
     where="id {among} AND owner = %(holder)s AND {unflushed}",
 )
+_SEE: Final = row_sql.update(
+    MessageEvent.SEE, "seen_us = {now}", where="id {among} AND {unflushed}"
+)
+_BROKERS: Final = f"SELECT DISTINCT broker FROM {INDEXED_TABLE} WHERE id {{among}}"
 _CLAIM_COLUMNS: Final = {
     **dict.fromkeys(("id", "owner", "worker", "copy_id"), "text"),
     **dict.fromkeys(("may_rerun", "is_redelivered"), "boolean"),
@@ -168,8 +176,13 @@ class ClaimedMessages:
         if ending.event is MessageEvent.RELEASE and not is_late:
             self._sql.change(_FENCE, **params)
         sql = row_sql.update(ending.event, _CHANGES[ending.event], where=_IS_OWN, to=ending.state)
-        delay_us = round(ending.delay_s * 1_000_000)
-        self._sql.change(sql, crashes=int(ending.is_crash), delay_us=delay_us, **params)
+        self._sql.change(
+            sql,
+            crashes=int(ending.is_crash),
+            delay_us=round(ending.delay_s * 1_000_000),
+            reason=_rerun_reason(ending),
+            **params,
+        )
 
     def end_and_claim(
         self, endings: Sequence[RunEnding], claims: Sequence[ClaimRequest]
@@ -206,6 +219,20 @@ class ClaimedMessages:
         sql = row_sql.update(MessageEvent.DROP, "error = %(error)s", where="id = %(id)s", to=state)
         self._sql.change(sql, error=error, id=row_id)
 
+    def hand_over(self, ids: Sequence[str]) -> None:
+        """End the waiting rows of messages that will start without a claim."""
+        changes = f"error = '', reason = '{SweepReason.OWN_STRATEGY}'"
+        sql = row_sql.update(MessageEvent.RECEIVE_UNGATED, changes, where="id {among}")
+        self._sql.change_in_batches(sql, ids, BATCH_SIZE)
+
+    def see(self, ids: Sequence[str]) -> None:
+        """Note that these messages are in a worker, or have only just returned to their queue."""
+        self._sql.change_in_batches(_SEE, ids, BATCH_SIZE)
+
+    def brokers(self, ids: Sequence[str]) -> set[str]:
+        """Return the addresses for which these rows were made."""
+        return {broker for (broker,) in self._sql.rows(_BROKERS, among=ids) if broker}
+
     def revoke(self, task_ids: Sequence[str]) -> None:
         """End the waiting rows of these tasks."""
         sql = row_sql.update(MessageEvent.REVOKE, "error = ''", where=_REVOCABLE)
@@ -233,6 +260,12 @@ def _shorten(record: OnceRecord, *, must_succeed: bool) -> None:
         if must_succeed and is_transient(error):
             raise  # the ending is then saved again
         logger.warning("The record of a @once task stays in database %r: %s", record.using, error)
+
+
+def _rerun_reason(ending: RunEnding) -> str:
+    if ending.error == LossReason.WORKER:
+        return SweepReason.WORKER_DIED.value
+    return SweepReason.DATABASE_AWAY.value if ending.delay_s else ""
 
 
 def _end_sets(state: CeleryState | None) -> str:

@@ -9,6 +9,7 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
+from coordination.celery_outbox.core.reasons import SweepReason
 from coordination.celery_outbox.core.symptoms import QueueWait, RowGroup
 from coordination.health import thresholds
 from coordination.health.causes import Cause, HealthStatus
@@ -115,9 +116,16 @@ def awaiting_operator(
             cause=cause,
             subject=queue,
             status=HealthStatus.DEGRADED,
-            params=_group_params(of_queue),
+            params=_group_params(of_queue) | _held_params(cause, of_queue),
             since_ms=now_ms - max(group.age_ms for group in of_queue),
         )
+
+
+def _held_params(cause: Cause, groups: Sequence[RowGroup]) -> dict[str, Any]:
+    if cause is not Cause.CELERY_TASKS_HELD:
+        return {}
+    largest = max(groups, key=lambda group: group.rows)
+    return {"reason": largest.reason, "exclusion": f'"!{largest.tasks[0]}"'}
 
 
 def _list_command(state: str, queue: str) -> str:
@@ -141,15 +149,41 @@ def _describe_lost(queue: str, params: Params) -> ProblemDescription:
 
 
 def _describe_held(queue: str, params: Params) -> ProblemDescription:
-    effect = ngettext_lazy(
-        "{count} task has vanished from the broker, probably in a purge, and is held.",
-        "{count} tasks have vanished from the broker, probably in a purge, and are held.",
-        params.get("count", 1),
-    )
+    count, reason = params.get("count", 1), params.get("reason")
+    fix: Text
+    if reason == SweepReason.OTHER_BROKER:
+        effect = ngettext_lazy(
+            "{count} task was made for another broker, which no sweeper watches.",
+            "{count} tasks were made for another broker, which no sweeper watches.",
+            count,
+        )
+        fix = _(
+            "If the site has moved to this broker, send them again. If another deployment shares "
+            "this database, give it its own NODE."
+        )
+    elif reason == SweepReason.UNCONFIRMED:
+        effect = ngettext_lazy(
+            "{count} task may or may not have reached the broker, and a copy would run too.",
+            "{count} tasks may or may not have reached the broker, and a copy would run too.",
+            count,
+        )
+        fix = _("Check whether each task has run. Then discard it, or send it again.")
+    else:
+        effect = ngettext_lazy(
+            "{count} task has vanished from the broker, and no failure accounts for that.",
+            "{count} tasks have vanished from the broker, and no failure accounts for that.",
+            count,
+        )
+        advice = _(
+            "If the queue was purged on purpose, discard them. Otherwise send them again. If a "
+            "policy of the broker drops them, or another service takes them, add {exclusion} to "
+            "CELERY_OUTBOX."
+        )
+        fix = format_lazy(advice, exclusion=params.get("exclusion", '"!TASK"'))
     return ProblemDescription(
-        format_lazy(_("Celery tasks of the queue {name} are held"), name=queue),
+        format_lazy(_("Celery tasks of the queue {name} are held"), name=queue or "?"),
         _counted(effect, params),
-        _("If the queue was purged on purpose, discard them. Otherwise send them again."),
+        fix,
         _list_command("held", queue),
         link=_link(_("Review held tasks"), state="held", queue_name=queue),
     )

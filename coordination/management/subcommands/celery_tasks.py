@@ -45,8 +45,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     """Add the command's options."""
     parser.epilog = (
         "It covers every database. Without an action, the exit status is 1 if it lists a lost or "
-        "held task. Before `celery purge`, run it with `--discard --state waiting --queue NAME`, "
-        "or the purged tasks come back."
+        "held task."
     )
     actions = parser.add_mutually_exclusive_group()
     actions.add_argument(

@@ -103,7 +103,7 @@ def held_after_a_purge():
                 tasks.export.apply_async(queue=queue)
             with current_app.connection_for_write() as connection:
                 connection.default_channel.queue_purge(queue)
-        problem = alarm("celery_tasks_held", queue, says=["are held", "probably in a purge"])
+        problem = alarm("celery_tasks_held", queue, says=["are held", "no failure accounts", '"!'])
         until(lambda: not CeleryMessage.objects.filter(queue=queue, state="sent"), within_s=90)
         follow(problem.command, "--discard", *REASON)
         ends("celery_tasks_held", queue)

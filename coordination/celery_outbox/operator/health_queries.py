@@ -3,6 +3,7 @@
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from django.db.models import Count, F, Max
@@ -82,7 +83,7 @@ class OutboxSymptoms:
         Countdowns can fill either end of a queue, and another queue's backlog the start of the
         index on `due_us`, so all three are sampled.
         """
-        queues = [queue for queue in self._queues_with_sent_rows() if queue not in ignored]
+        queues = [queue for queue in self._queues_with_sent_rows(ignored) if queue not in ignored]
         if not queues:
             return []
         sent = by_due(self.using, CeleryState.SENT)
@@ -167,13 +168,19 @@ class OutboxSymptoms:
                 found.append(SuccessfulRuns(group["task"], group["runs"], age_ms))
         return found, self._age_ms(max(sample.complete_from_us, since_us))
 
-    def _queues_with_sent_rows(self) -> Iterator[str]:
+    def _queues_with_sent_rows(self, ignored: Collection[str]) -> Iterator[str]:
         sent = messages(self.using).filter(state=CeleryState.SENT)
         names = sent.order_by("queue").values_list("queue", flat=True)
-        queue = ""
-        # One step in the index for each queue, where DISTINCT would read a whole backlog.
-        while queue := names.filter(queue__gt=queue).first() or "":
-            yield queue
+        # A served queue has a dead entry for each task since an old snapshot, so the search leaves
+        # its range of the index out. Only the database knows the order of the names.
+        workers = CeleryWorker.objects.using(self.using).filter(queue__in=ignored)
+        skipped = workers.order_by("queue").values_list("queue", flat=True).distinct()
+        for after, before in pairwise(["", *filter(None, skipped), None]):
+            between = names if before is None else names.filter(queue__lt=before)
+            queue = after
+            # One step in the index for each queue, where DISTINCT would read a whole backlog.
+            while queue := between.filter(queue__gt=queue).first():
+                yield queue
 
     def _age_ms(self, at_us: int) -> int:
         return (self.now_us - at_us) // 1000

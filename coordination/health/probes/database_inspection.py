@@ -136,7 +136,9 @@ SELECT store, queue, count(*), {sql_ms("statement_timestamp() - min(created_at)"
 FROM (SELECT * FROM concord_outbox ORDER BY id LIMIT {OUTBOX_ROWS_MAX}) AS o
 WHERE created_at < {sql_ago(thresholds.OUTBOX_MS)} GROUP BY store, queue"""
 
-_CELERY_ROW: Final = f"SELECT 1 FROM {CELERY_TABLE} WHERE node = %s ORDER BY state, due_us LIMIT 1"
+# The last entry is a live one. An old snapshot keeps many dead entries of the earlier states.
+_CELERY_ROW: Final = f"""
+SELECT 1 FROM {CELERY_TABLE} WHERE node = %s ORDER BY state DESC, due_us DESC LIMIT 1"""
 
 
 class DatabaseInspection(Inspection):

@@ -35,7 +35,7 @@ def discard(selection: QuerySet[CeleryMessage]) -> int:
 
     A copy that is still in the broker is dropped when a worker receives it.
     """
-    return _update(selection, MessageEvent.DISCARD)
+    return _update(selection, MessageEvent.DISCARD, "reason = ''")
 
 
 def _update(selection: QuerySet[CeleryMessage], event: MessageEvent, *changes: str) -> int:

@@ -32,14 +32,8 @@ pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 BATCH = 3
 RESENDS_MAX = 5
 CRASHES_MAX = 5
-PURGE_SIZE = 100
 OVERTAKEN_US = 5 * SECOND_US
 HOUR_US = 3600 * SECOND_US
-
-
-@pytest.fixture
-def small_purges(monkeypatch):
-    monkeypatch.setattr(vanishing, "PURGE_SIZE", BATCH)
 
 
 def as_datetime(time_us):
@@ -48,7 +42,7 @@ def as_datetime(time_us):
 
 def start(outbox, *names, may_rerun=True, **columns):
     """Leave the rows of tasks that a worker has claimed just now."""
-    outbox.lose(*names)
+    outbox.drop(*names)
     rows(*names).update(state="running", starts=1, owner="run", may_rerun=may_rerun, **columns)
 
 
@@ -58,7 +52,7 @@ def renew(clocks, name):
 
 def check(outbox, after_us):
     """Sweep while other rows are overdue, so that only a row's own times protect it."""
-    outbox.lose("other run", "other message")
+    outbox.drop("other run", "other message")
     rows("other run").update(state="running", due_us=0)
     rows("other message").update(queue="other", due_us=0)
     outbox.sweep(after_us)
@@ -188,7 +182,7 @@ def test_message_is_resent_five_times_and_as_often_after_an_operator_has_sent_it
     for _ in range(2):
         for losses in range(RESENDS_MAX + 1):
             assert shop.waiting() == named(state="sent", losses=losses) == ["unlucky"]
-            outbox.purge()
+            outbox.lose_data()
             outbox.sweep_twice()
         assert shop.waiting() == []
         assert named(state="lost", error="MessageVanished") == ["unlucky"]
@@ -210,14 +204,16 @@ def test_checks_change_their_batches_whole(outbox, shop, monkeypatch):
         rows().delete()
 
 
-def test_check_considers_the_oldest_messages_first(outbox, monkeypatch):
+@pytest.mark.parametrize("count", [BATCH, 2 * BATCH - 1, 2 * BATCH])
+def test_check_reads_the_oldest_messages_page_by_page(outbox, monkeypatch, count):
     monkeypatch.setattr(repository, "CHECK_ROWS", BATCH)
-    names = numbered(BATCH + 1)
+    monkeypatch.setattr(repository, "CHECK_PAGES", 2)
+    names = numbered(count)
     outbox.lose(*names)
 
     outbox.sweep_twice()
 
-    assert outbox.shop.waiting() == names[:BATCH]
+    assert outbox.shop.waiting() == names[: 2 * BATCH - 1]  # the pages overlap by one
 
 
 def test_rows_of_another_node_are_left_alone(outbox, shop):
@@ -274,13 +270,13 @@ def test_message_is_resent_only_while_a_worker_has_a_lease(outbox, silent_us, is
 
 
 def test_message_in_a_backlog_is_gone_once_a_much_later_one_has_started(outbox, clocks):
-    outbox.lose("overtaken")
+    outbox.drop("overtaken")
     clocks.advance_database(1)
-    outbox.lose("barely overtaken", "resent")
+    outbox.drop("barely overtaken", "resent")
     rows("barely overtaken").update(created_us=clocks.now_us)
     rows("resent").update(created_us=clocks.now_us - HOUR_US)
     clocks.advance_database(OVERTAKEN_US)
-    outbox.lose("earlier", "later")
+    outbox.drop("earlier", "later")
     rows("earlier").update(state="succeeded", created_us=1, due_us=clocks.now_us + HOUR_US)
     outbox.send("backlog")
 
@@ -294,7 +290,7 @@ def test_message_in_a_backlog_is_gone_once_a_much_later_one_has_started(outbox, 
 
 def test_only_a_start_in_the_same_queue_and_priority_overtakes(outbox, shop, clocks):
     for priority in (0, 3, 6, 9):
-        outbox.lose(f"priority {priority}", priority=priority)
+        outbox.drop(f"priority {priority}", priority=priority)
     clocks.advance_database(2 * OVERTAKEN_US)
     start(outbox, "other queue", queue="other", priority=3)
     for priority in (0, 6):
@@ -307,7 +303,7 @@ def test_only_a_start_in_the_same_queue_and_priority_overtakes(outbox, shop, clo
 
 
 def test_each_queue_is_checked(outbox, shop):
-    outbox.lose("first", "second", "third")
+    outbox.drop("first", "second", "third")
     for name in named():
         rows(name).update(queue=f"{shop.queue} {name}")
 
@@ -322,7 +318,7 @@ def test_queue_without_a_claiming_worker_holds_the_newest_messages(
 ):
     monkeypatch.setattr(vanished_messages, "COUNT_MAX", count_max)
     outbox.is_served = False
-    outbox.lose("taken")
+    outbox.drop("taken")
     for name in numbered(BATCH):
         clocks.advance_database(1)
         outbox.send(name)
@@ -331,85 +327,6 @@ def test_queue_without_a_claiming_worker_holds_the_newest_messages(
 
     assert named(state="handed_over") == left
     assert shop.waiting() == numbered(BATCH)
-
-
-@pytest.mark.parametrize("count", [PURGE_SIZE, PURGE_SIZE + 1])
-def test_more_than_a_hundred_unexplained_losses_are_held(outbox, shop, count):
-    surroundings.watch()
-    outbox.lose(*numbered(count))
-
-    outbox.sweep_twice()
-
-    if count > PURGE_SIZE:
-        assert (shop.waiting(), named(state="held", payload__isnull=False)) == ([], numbered(count))
-    else:
-        assert shop.waiting() == named(state="sent") == numbered(count)
-
-
-@pytest.mark.parametrize(("extra", "state"), [(0, "sent"), (1, "held")])
-def test_prefetch_of_a_dead_worker_raises_the_size_of_a_purge(outbox, small_purges, extra, state):
-    names = numbered(BATCH + 2 + extra)
-    outbox.see_worker("dead", prefetch=1)
-    outbox.see_worker("dead", prefetch=2)
-    outbox.lose(*names)
-
-    outbox.sweep_twice()
-
-    assert named(state=state, sends=2 - extra) == names
-
-
-def test_purge_whose_leases_end_in_two_waves_is_held_whole(outbox, clocks, small_purges):
-    outbox.lose(*numbered(BATCH))
-    clocks.advance_database(SECOND_US)
-    outbox.lose("second wave")
-
-    for after_us in [LEASE_US - SECOND_US, SECOND_US] * 2:
-        outbox.sweep(after_us)
-
-    assert named(state="held") == ["second wave", *numbered(BATCH)]
-
-
-def test_prefetched_messages_do_not_count_towards_a_purge(outbox, clocks, small_purges):
-    outbox.lose("vanished", *numbered(BATCH + 1))
-    rows(*numbered(BATCH + 1)).update(due_us=clocks.now_us + HOUR_US)
-
-    outbox.sweep_twice()
-
-    assert outbox.shop.waiting() == ["vanished"]
-
-
-def test_purge_also_holds_the_earlier_messages_that_are_missed_later(outbox, clocks, small_purges):
-    outbox.lose(*numbered(BATCH + 1))
-    clocks.advance_database(LEASE_US - 1)
-    outbox.lose("before the first check", priority=3)
-    outbox.sweep(1)
-    outbox.lose("at the first check")
-    rows("before the first check", "at the first check").update(due_us=clocks.now_us + HOUR_US)
-    outbox.sweep(LEASE_US)
-
-    outbox.sweep(HOUR_US)
-    outbox.sweep(LEASE_US)
-
-    assert named(state="held") == ["before the first check", *numbered(BATCH + 1)]
-    assert outbox.shop.waiting() == ["at the first check"]
-
-
-@pytest.mark.parametrize(("returned", "state"), [(1, "held"), (2, "sent")])
-def test_messages_that_a_worker_has_returned_make_no_purge(
-    outbox, shop, clocks, small_purges, returned, state
-):
-    names = numbered(BATCH + 2)
-    outbox.send(*names)
-    for _ in range(len(names) - returned):
-        shop.take()
-    clocks.advance_database(2 * OVERTAKEN_US)
-    outbox.save("started")
-    rows("started").update(state="running", due_us=clocks.now_us + HOUR_US)
-    outbox.send("backlog")
-
-    outbox.sweep_twice()
-
-    assert named(state=state, sends=1, task_id__in=names) == names
 
 
 def flush(server):
@@ -428,7 +345,7 @@ def restart_from_snapshot(server):
 @pytest.mark.parametrize("is_watched", [False, True])
 @pytest.mark.parametrize("lose_data", [flush, restart_from_snapshot])
 def test_brokers_loss_is_resent_whatever_its_size_and_explains_no_later_purge(
-    fragile_outbox, own_redis, clocks, small_purges, lose_data, is_watched
+    fragile_outbox, own_redis, clocks, lose_data, is_watched
 ):
     outbox, lost, purged = fragile_outbox, numbered(BATCH + 1), numbered(BATCH + 1, "purged")
     surroundings.watch()
@@ -444,7 +361,7 @@ def test_brokers_loss_is_resent_whatever_its_size_and_explains_no_later_purge(
     assert outbox.shop.waiting() == lost
 
     rows().delete()
-    outbox.lose(*purged)
+    outbox.drop(*purged)
     outbox.sweep_twice()
     assert named(state="held") == purged
 

@@ -10,16 +10,19 @@ from coordination import conf
 from coordination.celery_outbox.core.loss_rules import QueueWorker
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.core.transitions import MessageEvent
+from coordination.celery_outbox.core.vanishing import BrokerEvidence
 from coordination.celery_outbox.message_runs import OnceRecord
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, TABLE
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.sweeper import job, repository, vanished_messages
+from coordination.celery_outbox.sweeper.due_times import DueSearch
 from coordination.celery_outbox.sweeper.repository import DueMessages
 from coordination.celery_outbox.sweeper.surroundings import Surroundings
 from coordination.celery_outbox.sweeper.vanished_messages import QueueCheck
 from coordination.celery_outbox.worker.repository import ClaimedMessages, ClaimRequest
+from coordination.connections import celery_consumers
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -45,6 +48,8 @@ def _shrink_windows(monkeypatch, settings):
     settings.COORDINATION = settings.COORDINATION | {"CELERY_OUTBOX": True}
     execute(f"TRUNCATE {TABLE}")  # dead index entries would count
     monkeypatch.setattr(repository, "CHECK_ROWS", WINDOW_ROWS)
+    monkeypatch.setattr(repository, "CHECK_PAGES", 2)
+    monkeypatch.setattr(celery_consumers, "REPLY_S", 0.01)
     monkeypatch.setattr(repository, "BATCH_SIZE", WINDOW_ROWS)
     monkeypatch.setattr(vanished_messages, "COUNT_MAX", WINDOW_ROWS)
     execute(f"ALTER TABLE {TABLE} SET (autovacuum_enabled = false)")
@@ -79,7 +84,11 @@ def check(*, depth, is_served):
     now_us = rows.now_us()
     worker = QueueWorker("id", 0, now_us, 0, claims=True, is_receiving=is_served)
     seen = Surroundings(
-        depths={"celery": depth}, workers={"celery": [worker]}, now_us=now_us, loss_us=0
+        depths={"celery": depth},
+        workers={"celery": [worker]},
+        now_us=now_us,
+        broker=BrokerEvidence(),
+        purges_us={},
     )
     QueueCheck(rows, "celery", [0], seen, now_us).run()
 
@@ -111,11 +120,15 @@ def actions():
     return {
         "poll": lambda: PortableSql("default").value(job.job().work.sql),
         "expire runs": lambda: due.expire_runs(due.now_us()),
-        "list queues": lambda: due.waiting_queues(due.now_us()),
+        "list queues": due.waiting_queues,
         "check of a backlog": lambda: check(depth=10**6, is_served=True),
         "check without a worker": lambda: check(depth=WINDOW_ROWS - 1, is_served=False),
-        "count": lambda: due.count_sent("celery", limit=WINDOW_ROWS),
-        "prune": due.prune,
+        "first due": DueSearch("default").find,
+        "last held": lambda: due.last_held_us("celery"),
+        "other brokers": lambda: due.hold_unwatched(
+            CeleryState.SENT, first_us=0, until_us=due.now_us(), watched=[""]
+        ),
+        "prune": lambda: due.prune(due.now_us()),
         "claim": lambda: claimed.claim(request),
         "renew": lambda: claimed.renew(["few1", "few2"], worker="few1"),
         "end": lambda: claimed.finish(ending),

@@ -69,9 +69,14 @@ def expire_runs(_):
     DueMessages("default").expire_runs(2**62)
 
 
+def hold_unwatched(_):
+    for state in (CeleryState.SAVED, CeleryState.SENT):
+        DueMessages("default").hold_unwatched(state, first_us=0, until_us=2**62, watched=[])
+
+
 def prune(_):
     CeleryMessage.objects.update(due_us=0)
-    DueMessages("default").prune()
+    DueMessages("default").prune(2**62)
 
 
 #: The events of a statement, its call, the rows' columns, and the moves that it makes.
@@ -83,30 +88,45 @@ STATEMENTS = {
         {},
         {"saved revoked discarded": "handed_over"},
     ),
-    "claim": ("CLAIM", claim(), OWN, {"saved sent held handed_over": "running"}),
+    "claim": ("CLAIM", claim(), OWN, {"saved sent held expired handed_over": "running"}),
     "claim unstarted": (
         "CLAIM CLAIM_LOST",
         claim(),
         {"starts": 0},
-        {"saved sent held handed_over lost": "running"},
+        {"saved sent held expired handed_over lost": "running"},
     ),
+    "claim vanished": (
+        "CLAIM CLAIM_LOST",
+        claim(),
+        {"starts": 1, "error": "MessageVanished"},
+        {"saved sent held expired handed_over lost": "running"},
+    ),
+    **{
+        f"claim {reason}": (
+            "CLAIM CLAIM_DROPPED",
+            claim(),
+            {"starts": 1, "reason": reason},
+            {"saved sent held expired handed_over discarded": "running"},
+        )
+        for reason in ("purged", "queue_limit")
+    },
     "claim repeatable": (
         "CLAIM CLAIM_LOST",
         claim(may_rerun=True),
         OWN,
-        {"saved sent held handed_over lost": "running"},
+        {"saved sent held expired handed_over lost": "running"},
     ),
     "claim redelivered": (
         "CLAIM CLAIM_REDELIVERED",
         claim(is_redelivered=True, copy_id="own"),
         OWN,
-        {"saved sent held handed_over failed": "running"},
+        {"saved sent held expired handed_over failed": "running"},
     ),
     "claim another redelivered copy": (
         "CLAIM",
         claim(is_redelivered=True),
         OWN,
-        {"saved sent held handed_over": "running"},
+        {"saved sent held expired handed_over": "running"},
     ),
     "renew own": (
         "RENEW_WAIT RENEW_RUN",
@@ -161,7 +181,7 @@ STATEMENTS = {
         "CLAIM",
         lambda row: claimed().end_and_claim([], [request(row, "new")]),
         OWN,
-        {"saved sent held handed_over": "running"},
+        {"saved sent held expired handed_over": "running"},
     ),
     "keep waiting": (
         "RENEW_WAIT",
@@ -175,6 +195,13 @@ STATEMENTS = {
         lambda row: claimed().end_unstarted(row.id, CeleryState.EXPIRED, ""),
         {},
         {"saved sent lost held": "expired"},
+    ),
+    "see": ("SEE", lambda row: claimed().see([row.id]), {}, {}),
+    "receive ungated": (
+        "RECEIVE_UNGATED",
+        lambda row: claimed().hand_over([row.id]),
+        {},
+        {"saved sent lost held": "handed_over"},
     ),
     "revoke": (
         "REVOKE",
@@ -191,6 +218,8 @@ STATEMENTS = {
     "give up": ("GIVE_UP", judge("GIVE_UP"), {}, {"sent": "lost"}),
     "expire": ("EXPIRE", judge("EXPIRE"), {}, {"sent": "expired"}),
     "hand over": ("HAND_OVER", judge("HAND_OVER"), {}, {"sent": "handed_over"}),
+    "confirm a drop": ("CONFIRM_DROP", judge("DISCARD"), {}, {"sent": "discarded"}),
+    "hold another broker's": ("HOLD_FOREIGN", hold_unwatched, {}, {"saved sent": "held"}),
     "prune": ("PRUNE", prune, {}, {ENDINGS: None}),
     "send again": ("SEND_AGAIN", operate(row_changes.send_again), {}, {"lost held": "saved"}),
     "discard": ("DISCARD", operate(row_changes.discard), {}, {"saved sent lost held": "discarded"}),

@@ -21,6 +21,7 @@ from kombu.asynchronous import Hub
 from coordination import once
 from coordination.celery_outbox import relay
 from coordination.celery_outbox.worker import (
+    busy_time,
     gate,
     leases,
     main_process,
@@ -156,7 +157,7 @@ class SteppedWorker:
 
     def submit(self, request):
         state.task_reserved(request)
-        self.main.gate.submit(request)
+        self.main.submit(request)
 
     def receive(self, count=1):
         """Pass the next messages to the gate, and do not wait for their claims."""
@@ -210,6 +211,9 @@ class SteppedWorker:
         self._outbox.clocks.now_s += RENEW_S
         self.flush()
 
+    def stop(self):
+        main_process.stop(self)
+
     def reconnect(self):
         self.main.gate.close()
         self.consumer.restart_count += 1
@@ -248,7 +252,7 @@ def _clear_celerys_lists():
 
 @pytest.fixture
 def worker(outbox, clocks, as_in_production, monkeypatch):
-    for module in (gate, leases, main_process, recorder, reporter):
+    for module in (busy_time, gate, leases, main_process, recorder, reporter):
         monkeypatch.setattr(module, "clock", clocks)
     monkeypatch.setattr(database_waits, "PAUSE_S", 0.01)
     monkeypatch.setattr(reporter, "POLL_S", 1 / 64)

@@ -10,13 +10,23 @@ from celery import current_app
 from django.db import transaction
 from django.db.models import F
 
+from coordination import conf
 from coordination.celery_outbox import portable_sql, queue_workers
 from coordination.celery_outbox.once import retention, running
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.sending import new_rows, publishing
-from coordination.celery_outbox.sweeper import due_rows, job, saved_rows, surroundings
+from coordination.celery_outbox.sweeper import (
+    broker_records,
+    due_rows,
+    due_times,
+    job,
+    saved_rows,
+    surroundings,
+    vanished_messages,
+)
 from coordination.celery_outbox.tables import CeleryMessage
+from coordination.connections import celery_consumers
 from tests.support.celery_outbox.in_process import LocalApp
 from tests.support.deadlines import GENEROUS_S
 from tests.support.transactions import broker
@@ -36,13 +46,16 @@ class Clocks:
         self._patch = patch
         # Far ahead, so that no deadline that the outbox derives from it can pass.
         self.now_s = float(int(time.monotonic()) + 1_000_000)
-        for module in (publishing, new_rows, due_rows, saved_rows, running, retention):
+        for module in (publishing, new_rows, due_rows, due_times, saved_rows, running, retention):
             patch.setattr(module, "clock", self)
         self.now_us = int(PortableSql("default").value("SELECT {now}"))
         self.advance_database(0)
 
     def monotonic(self):
         return self.now_s
+
+    def time_ms(self):
+        return self.now_us // 1000
 
     def advance_database(self, by_us):
         self.now_us += by_us
@@ -82,9 +95,20 @@ class StoppedOutbox:
             self.send(*names, **options)
 
     def lose(self, *names, **options):
-        """Send these tasks, and then empty the queue."""
+        """Send these tasks, and then let the broker lose its data."""
+        self.send(*names, **options)
+        self.lose_data()
+
+    def drop(self, *names, **options):
+        """Send these tasks, and then empty the queue behind Celery's back."""
         self.send(*names, **options)
         self.purge()
+
+    def lose_data(self):
+        broker_records.check_for_loss(current_app)
+        self.purge()
+        with broker.queues() as client:
+            client.delete(f"concord.{conf.current().node}.marker")
 
     def purge(self):
         with broker.queues() as client:
@@ -131,6 +155,9 @@ def numbered(count, prefix="task"):
 @pytest.fixture
 def clocks(shop, monkeypatch):
     monkeypatch.setattr(due_rows, "_check_at", {})
+    monkeypatch.setattr(job, "_searches", {})
+    monkeypatch.setattr(vanished_messages, "_empty_us", {})
+    monkeypatch.setattr(celery_consumers, "REPLY_S", 0.01)
     monkeypatch.setattr(surroundings, "_without_holds", set())
     monkeypatch.setattr(portable_sql, "DEADLINE_MS", round(GENEROUS_S * 1000))
     # A test can then assert that a row has not changed, without waiting.

@@ -3,16 +3,24 @@
 import logging
 import math
 import secrets
-from dataclasses import dataclass, field
-from typing import Any
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any, Final
 
 from coordination import conf
-from coordination.celery_outbox.core import row_header
+from coordination.celery_outbox.core import row_header, second_copies
 from coordination.celery_outbox.core.row_header import HEADER, RowHeader
+from coordination.celery_outbox.core.second_copies import QueueConsumers, SecondCopy, TaskKind
+from coordination.connections import celery_broker, celery_strategies
+from coordination.connections.celery_broker import Publication
 from coordination.connections.celery_messages import EncodedMessage
 from coordination.exceptions import CoordinationError
 
 logger = logging.getLogger(__name__)
+
+_OWN_STRATEGY: Final = "concord_own_strategy"
+"""A header of the stored message only. The sweeper may not have imported the task."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -30,6 +38,13 @@ class OutgoingTask:
     leased_at: float = -math.inf
     """The monotonic time at which this process inserted the row with a lease, if it did."""
 
+    def __post_init__(self) -> None:
+        if celery_strategies.has_own_strategy(self.app, self.name):
+            headers = self.message.headers | {_OWN_STRATEGY: True}
+            self.message = replace(
+                self.message, options=self.message.options | {"headers": headers}
+            )
+
     @property
     def task_id(self) -> str:
         """The id by which Celery knows the task."""
@@ -40,15 +55,52 @@ class OutgoingTask:
         """How many retries have preceded this message."""
         return int(self.message.headers.get("retries") or 0)
 
-    def publish(self, *, row_in: str | None) -> None:
-        """Publish a copy that names its row in that database, if any. Raises as `Broker` does."""
-        extra = {}
+    def second_copy(
+        self, consumers: Mapping[str, QueueConsumers] | None, *, age_us: int = 0
+    ) -> SecondCopy:
+        """Return what would become of a second copy, given the consumers of each known queue."""
+        if _OWN_STRATEGY in self.message.headers:
+            kind = TaskKind.OWN_STRATEGY
+        elif celery_strategies.is_registered(self.app, self.name):
+            kind = TaskKind.ORDINARY
+        else:
+            kind = TaskKind.UNREGISTERED
+        of_queue = None if consumers is None else consumers.get(self.queue, QueueConsumers())
+        return second_copies.judge(
+            is_followed=bool(self.queue), kind=kind, consumers=of_queue, age_us=age_us
+        )
+
+    def copy(self, *, row_in: str | None) -> Publication:
+        """Return a new copy of the message, which names its row in that database, if any."""
+        message, extra = self.message, {}
+        if _OWN_STRATEGY in message.headers:
+            headers = {k: v for k, v in message.headers.items() if k != _OWN_STRATEGY}
+            message = replace(message, options=message.options | {"headers": headers})
         if row_in is not None and self.queue:
             row = RowHeader(conf.current().node, row_in, self.id, secrets.token_hex(16))
-            extra[HEADER] = row_header.encode(row, self.message.headers)
-        self.message.publish(self.app, headers=extra, mandatory=bool(self.queue))
-        if self.event is not None:
-            try:
-                self.event.publish(self.app, headers={}, mandatory=False)
-            except CoordinationError as error:
-                logger.info("Could not send Celery's task-sent event: %s", error)
+            extra[HEADER] = row_header.encode(row, message.headers)
+        publish = partial(message.publish, self.app, headers=extra, mandatory=bool(self.queue))
+        return celery_broker.collect(publish)
+
+    def publish(self, *, row_in: str | None) -> None:
+        """Publish one copy, and never a second. Raises as `Broker.publish` does."""
+        broker = celery_broker.broker_of(self.app)
+        (error,) = broker.publish_all([self.copy(row_in=row_in)], may_repeat=False).errors
+        if error is not None:
+            raise error
+        publish_events([self])
+
+
+def publish_events(tasks: Sequence[OutgoingTask]) -> None:
+    """Publish the task-sent events of messages that the broker has confirmed together."""
+    events = [
+        celery_broker.collect(partial(task.event.publish, task.app, headers={}, mandatory=False))
+        for task in tasks
+        if task.event is not None
+    ]
+    if not events:
+        return
+    try:
+        celery_broker.broker_of(tasks[0].app).publish_all(events, may_repeat=True)
+    except CoordinationError as error:
+        logger.info("Could not send Celery's task-sent event: %s", error)

@@ -7,10 +7,11 @@ publish after that. The connections of the project's Celery app are neither used
 
 import atexit
 import queue
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from contextvars import ContextVar, copy_context
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from amqp.exceptions import ChannelError, MessageNacked
 from kombu import Producer, compression, serialization
@@ -29,8 +30,40 @@ IDLE_S = 1.0
 """How long a thread waits for another call before it ends."""
 BLOCKED_S = 60.0
 """How long a connection that RabbitMQ has blocked waits for the end of the alarm."""
+PIPELINE_MAX = 100
+"""The most messages that go to Redis in one round trip."""
 _NO_ROUTE: Final = 312
+_SERVER: Final = "The Celery broker"
 _ALARM: Final = "RabbitMQ blocks publishers, because it is short of memory or disk space"
+
+
+class Publication(NamedTuple):
+    """An encoded body, and the options of kombu's `Producer.publish`, including `mandatory`."""
+
+    body: Any
+    options: Mapping[str, Any]
+
+
+class PublishResult(NamedTuple):
+    """The broker's reply to several messages."""
+
+    errors: Sequence[CoordinationError | None]
+    """For each message, None if the broker has confirmed it."""
+    copies: int
+    """How often the messages may have arrived."""
+
+
+_collected: Final = ContextVar[list[Publication]]("concord_publications")
+
+
+def collect(publish: Callable[[], object]) -> Publication:
+    """Return the message that `publish` passes to a `Broker`, instead of publishing it."""
+    found: list[Publication] = []
+    context = copy_context()
+    context.run(_collected.set, found)
+    context.run(publish)
+    (publication,) = found
+    return publication
 
 
 class CallThreads:
@@ -90,7 +123,7 @@ class BoundedCall:
         self._mutex = runtime.mutex()
         self._replies: queue.SimpleQueue[tuple[Any, Exception | None]] = queue.SimpleQueue()
         self.writes = 0
-        """The number of messages that the broker may have received."""
+        """How often the broker may have received the call's messages."""
 
     @property
     def left_s(self) -> float:
@@ -123,7 +156,7 @@ class BoundedCall:
         self._replies.put((result, error))
 
     def begin_write(self) -> None:
-        """Count a message that is about to be sent. Raises TimeoutError if the caller has left."""
+        """Count a write that is about to begin. Raises TimeoutError if the caller has left."""
         with self._mutex:
             if not self.left_s:
                 raise TimeoutError("timed out")
@@ -138,11 +171,15 @@ class BoundedCall:
             self.finish(None, error)
 
     def _error(self, error: Exception) -> CoordinationError:
-        reason = (str(error) or type(error).__name__).rstrip(".")
-        if self.writes:
-            return OutcomeUnknown(f"{self._server} did not confirm: {reason}.", reason=reason)
-        kind = Unroutable if isinstance(error, Unroutable) else StoreUnavailable
-        return kind(f"{self._server}: {reason}.", reason=reason)
+        return _translate(error, self._server, may_have_arrived=bool(self.writes))
+
+
+def _translate(error: Exception, server: str, *, may_have_arrived: bool) -> CoordinationError:
+    reason = (str(error) or type(error).__name__).rstrip(".")
+    if may_have_arrived:
+        return OutcomeUnknown(f"{server} did not confirm: {reason}.", reason=reason)
+    kind = Unroutable if isinstance(error, Unroutable) else StoreUnavailable
+    return kind(f"{server}: {reason}.", reason=reason)
 
 
 class _Session:
@@ -150,6 +187,10 @@ class _Session:
 
     def __init__(self, template: Any) -> None:
         self.is_blocked = False
+        self.is_stale = False
+        """Whether the broker has refused a message, so that all must be declared again."""
+        self._producer: Any = None
+        self._pipeline: Any = None
         self._kind = template.get_transport_cls().driver_type
         # A silent broker must leave time for the others in a list of failover URLs.
         connect_s = min(template.connect_timeout or TIMEOUT_S, TIMEOUT_S / (len(template.alt) or 1))
@@ -173,44 +214,104 @@ class _Session:
         """Connect, with one attempt for each failover URL."""
         others = max(0, len(self.connection.alt) - 1)
         self.connection.ensure_connection(max_retries=others, interval_start=0, interval_step=0)
+        channel = self.connection.default_channel
+        self._producer = Producer(channel, auto_declare=False)
         if self._kind == "amqp":
             # Unlike the option `read_timeout`, this also works under gevent and within a frame.
             self.connection.connection.sock.settimeout(TIMEOUT_S)
         elif self._kind == "redis":
-            channel = self.connection.default_channel
-            channel.Client = _reusing_clients(channel.Client)
+            # Only now, because this imports redis-py.
+            from coordination.connections.celery_pipelines import PublishPipeline
 
-    def publish(self, call: BoundedCall, body: Any, options: Mapping[str, Any]) -> None:
-        """Declare the message's queue, publish the message, and wait for the broker's confirm."""
-        channel, writes = self.connection.default_channel, call.writes
-        producer: Any = Producer(channel, auto_declare=False)
-        exchange, key = options.get("exchange"), options.get("routing_key")
-        exchange = getattr(exchange, "name", exchange)
-        no_route = f"the exchange {exchange!r} has no queue for the routing key {key!r}"
+            channel.Client = _reusing_clients(channel.Client)
+            self._pipeline = PublishPipeline(channel)
+
+    def ping(self) -> None:
+        """Wait for any reply of the broker, if it is Redis or RabbitMQ."""
+        if self._kind == "redis":
+            self._pipeline.send([], pings=True, before_write=lambda: None)
+        elif self._kind == "amqp":
+            self._producer.channel.basic_qos(0, 0, False)  # which is its default
+
+    def publish(
+        self, call: BoundedCall, messages: Sequence[Publication], pings: bool
+    ) -> list[CoordinationError | None]:
+        """Declare the messages' queues, publish the messages, and wait for the broker's confirm.
+
+        Return the error of each message, unless all have failed.
+        """
+        if self._kind == "redis":
+            return self._publish_to_redis(call, messages, pings)
+        (message,) = messages
+        writes = call.writes
         try:
-            for entity in options.get("declare") or ():
-                producer.maybe_declare(entity)
-            # Redis has no mandatory flag, and kombu would drop the message.
-            if (
-                self._kind == "redis"
-                and options["mandatory"]
-                and channel.typeof(exchange).type != "fanout"
-                and not channel._lookup(exchange, key)
-            ):
-                raise Unroutable(no_route)
+            self._declare(message)
+            if pings:
+                self.ping()
             call.begin_write()
-            producer.publish(body, **{**options, "declare": None, "retry": False})
+            self._send(message)
         except MessageNacked as error:
             call.writes = writes
+            key = message.options.get("routing_key")
             raise Unroutable(f"the queue {key!r} rejected the message; it may be full") from error
         except self.connection.channel_errors as error:
-            if self._kind in ("amqp", "redis"):  # where it is an error reply of the server
-                call.writes = writes
-            if self._kind == "amqp" and isinstance(error, ChannelError):
-                raise Unroutable(
-                    no_route if error.reply_code == _NO_ROUTE else str(error)
-                ) from error
-            raise
+            if self._kind != "amqp":
+                raise
+            call.writes = writes  # it is an error reply of the server
+            if not isinstance(error, ChannelError):
+                raise
+            is_unrouted = error.reply_code == _NO_ROUTE
+            raise (_no_route(message) if is_unrouted else Unroutable(str(error))) from error
+        return [None]
+
+    def _publish_to_redis(
+        self, call: BoundedCall, messages: Sequence[Publication], pings: bool
+    ) -> list[CoordinationError | None]:
+        writes = call.writes
+        refusals: dict[int, Exception] = {}
+        commands: dict[int, list[Any]] = {}
+        for number, message in enumerate(messages):
+            try:
+                commands[number] = self._redis_commands(message)
+            except self.connection.connection_errors:
+                raise
+            except Exception as error:  # noqa: BLE001 - one bad message must not stop the others
+                refusals[number] = error
+        flat = [command for of_message in commands.values() for command in of_message]
+        replies = iter(self._pipeline.send(flat, pings=pings, before_write=call.begin_write))
+        results: list[CoordinationError | None] = [None] * len(messages)
+        for number, of_message in commands.items():
+            errors = [reply for _ in of_message if (reply := next(replies))]
+            if errors and len(errors) == len(of_message):
+                refusals[number] = errors[0]
+            elif errors:  # some of its queues have it
+                results[number] = _translate(errors[0], _SERVER, may_have_arrived=True)
+        if len(refusals) == len(messages):
+            call.writes = writes
+            raise refusals[0]
+        for number, refusal in refusals.items():
+            results[number] = _translate(refusal, _SERVER, may_have_arrived=False)
+        self.is_stale = any(results)
+        return results
+
+    def _redis_commands(self, message: Publication) -> list[Any]:
+        if self._declare(message):
+            self._pipeline.forget_bindings()
+        commands: list[Any] = self._pipeline.record(partial(self._send, message))
+        # Redis has no mandatory flag, and kombu would drop the message.
+        if message.options["mandatory"] and not commands:
+            raise _no_route(message)
+        return commands
+
+    def _declare(self, message: Publication) -> bool:
+        """Declare what a message needs. Return whether the connection had not declared it all."""
+        entities = message.options.get("declare") or ()
+        were_new = [self._producer.maybe_declare(entity) for entity in entities]
+        return any(were_new)
+
+    def _send(self, message: Publication) -> None:
+        own = {"declare": None, "retry": False, "timeout": None, "confirm_timeout": None}
+        self._producer.publish(message.body, **{**message.options, **own})
 
     def close(self, *, is_healthy: bool = False) -> None:
         """Close the connection. Never raises."""
@@ -224,6 +325,12 @@ class _Session:
                 self.connection.collect()  # without the closing handshake
         with suppress(Exception):
             self.connection.release()
+
+
+def _no_route(message: Publication) -> Unroutable:
+    exchange, key = message.options.get("exchange"), message.options.get("routing_key")
+    name = getattr(exchange, "name", exchange)
+    return Unroutable(f"the exchange {name!r} has no queue for the routing key {key!r}")
 
 
 def _reusing_clients(create: Callable[..., T]) -> Callable[..., T]:
@@ -243,7 +350,8 @@ class Broker:
 
     def __init__(self, template: Any, *, idle_max: int = CONNECTIONS_MAX) -> None:
         """Take the address and the options from `template`, an unopened kombu connection."""
-        template.get_transport_cls()  # imports the client library before any deadline starts
+        # This imports the client library before any deadline starts.
+        self._is_redis = template.get_transport_cls().driver_type == "redis"
         self._template, self._idle_max = template, idle_max
         self._threads = CallThreads()
         self._reset()
@@ -253,9 +361,19 @@ class Broker:
         self._idle: list[_Session] = []
         self._busy: set[_Session] = set()
 
+    @property
+    def batch_max(self) -> int:
+        """The most messages that `publish_all` takes."""
+        return PIPELINE_MAX if self._is_redis else 1
+
+    def ping(self) -> None:
+        """Raise StoreUnavailable unless the broker answers."""
+        self._require_unblocked()
+        self._run(BoundedCall(_SERVER), _Session.ping)
+
     def read(self, query: Callable[[Any], T], *, timeout_s: float) -> T:
         """Return the result of `query` on a kombu connection. Raises StoreUnavailable."""
-        call = BoundedCall("The Celery broker", timeout_s)
+        call = BoundedCall(_SERVER, timeout_s)
         return self._run(call, lambda session: query(session.connection))
 
     def publish(self, body: Any, *, mandatory: bool, **options: Any) -> None:
@@ -278,26 +396,52 @@ class Broker:
 
     def publish_encoded(self, body: Any, *, mandatory: bool, **options: Any) -> None:
         """Like `publish`, for a body whose `content_type` and `content_encoding` are given."""
+        message = Publication(body, options | {"mandatory": mandatory})
+        if (collected := _collected.get(None)) is not None:
+            collected.append(message)
+        elif error := self.publish_all([message], may_repeat=True).errors[0]:
+            raise error
+
+    def publish_all(
+        self, messages: Sequence[Publication], *, may_repeat: bool, extra_s: float = 0.0
+    ) -> PublishResult:
+        """Publish up to `batch_max` messages in order. Raises as `publish` does if all fail.
+
+        Args:
+            messages: what to publish.
+            may_repeat: whether a message that may have arrived is sent again after a pooled
+                connection has broken. If not, the broker must answer a ping first, so that an
+                outage which has already begun raises StoreUnavailable.
+            extra_s: more time than `TIMEOUT_S`, for a large message.
+        """
+        self._require_unblocked()
+        call = BoundedCall(_SERVER, TIMEOUT_S + extra_s)
+        errors = self._run(
+            call, lambda session: session.publish(call, messages, not may_repeat), may_repeat
+        )
+        return PublishResult(errors, copies=call.writes)
+
+    def _require_unblocked(self) -> None:
         runtime.check_fork()
         if any(session.is_blocked for session in list(self._busy)):
-            raise StoreUnavailable(f"The Celery broker: {_ALARM}.", reason=_ALARM)
-        options |= {"mandatory": mandatory, "timeout": None, "confirm_timeout": None}
-        call = BoundedCall("The Celery broker")
-        self._run(call, lambda session: session.publish(call, body, options))
+            raise StoreUnavailable(f"{_SERVER}: {_ALARM}.", reason=_ALARM)
 
     def close(self) -> None:
         """Close the idle connections, without waiting long for a silent broker."""
         runtime.check_fork()
         if self._idle:
             with suppress(CoordinationError):
-                call = BoundedCall("The Celery broker", deadlines.CLEANUP_S)
+                call = BoundedCall(_SERVER, deadlines.CLEANUP_S)
                 call.run(lambda: self._close_idle(are_healthy=True), threads=self._threads)
 
-    def _run(self, call: BoundedCall, work: Callable[[_Session], T]) -> T:
+    def _run(self, call: BoundedCall, work: Callable[[_Session], T], may_repeat: bool = True) -> T:
         runtime.check_fork()
-        return cast("T", call.run(lambda: self._serve(call, work), threads=self._threads))
+        serve = partial(self._serve, call, work, may_repeat)
+        return cast("T", call.run(serve, threads=self._threads))
 
-    def _serve(self, call: BoundedCall, work: Callable[[_Session], object]) -> None:
+    def _serve(
+        self, call: BoundedCall, work: Callable[[_Session], object], may_repeat: bool
+    ) -> None:
         pooled = self._take_idle()
         session = pooled or _Session(self._template)
         self._busy.add(session)
@@ -310,7 +454,8 @@ class Broker:
             # A pooled connection may have died, or a queue that it declared may have been deleted.
             # A full queue must not get a retry: RabbitMQ accepts a new channel's first message.
             is_full = isinstance(error.__cause__, MessageNacked)
-            retry = pooled and not session.is_blocked and not is_full
+            is_safe = may_repeat or not call.writes
+            retry = pooled and is_safe and not session.is_blocked and not is_full
             if not retry:
                 call.finish(None, error)
             self._close_idle()
@@ -318,10 +463,11 @@ class Broker:
             self._busy.discard(session)
             if not (retry and call.left_s):
                 raise
-            self._serve(call, work)
+            self._serve(call, work, may_repeat)
         else:
             self._busy.discard(session)
-            if is_kept := not session.is_blocked and len(self._idle) < self._idle_max:
+            is_usable = not session.is_blocked and not session.is_stale
+            if is_kept := is_usable and len(self._idle) < self._idle_max:
                 self._idle.append(session)
             call.finish(*reply)
             if not is_kept:

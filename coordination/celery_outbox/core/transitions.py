@@ -21,7 +21,7 @@ class MessageEvent(Enum):
 
     SAVE = auto()
     LEASE = auto()
-    """A sender takes the row, or postpones it."""
+    """A sender takes the row, postpones it, or notes that its message may have arrived."""
     PUBLISH = auto()
     PUBLISH_UNFOLLOWED = auto()
     """The message names no row, so it runs whatever has happened to its row."""
@@ -57,6 +57,7 @@ class MessageEvent(Enum):
     SUSPECT = auto()
     RESEND = auto()
     HOLD = auto()
+    HOLD_UNCONFIRMED = auto()
     GIVE_UP = auto()
     EXPIRE = auto()
     HAND_OVER = auto()
@@ -126,6 +127,7 @@ TRANSITIONS: Final[Mapping[MessageEvent, MessageTransition]] = {
     MessageEvent.SUSPECT: _move([_SENT], _SENT),
     MessageEvent.RESEND: _move([_SENT], _SAVED),
     MessageEvent.HOLD: _move([_SENT], _HELD),
+    MessageEvent.HOLD_UNCONFIRMED: _move([_SAVED], _HELD),
     MessageEvent.GIVE_UP: _move([_SENT], _LOST),
     MessageEvent.EXPIRE: _move([_SENT], _EXPIRED),
     MessageEvent.HAND_OVER: _move([_SENT], _HANDED_OVER),

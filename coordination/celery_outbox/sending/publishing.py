@@ -1,23 +1,33 @@
-"""Publishes committed messages. After any error, they stay saved for the sweeper."""
+"""Publishes committed messages. After any error, they stay saved for the sweeper.
+
+How a publish is recorded depends on what would become of a second copy: see `SecondCopy`.
+"""
 
 import logging
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from coordination.celery_outbox.core.second_copies import SecondCopy
 from coordination.celery_outbox.core.states import LEASE_S
-from coordination.celery_outbox.outgoing import OutgoingTask
+from coordination.celery_outbox.outgoing import OutgoingTask, publish_events
+from coordination.celery_outbox.sending import consumers, sent_marks
+from coordination.celery_outbox.sending.consumers import ByQueue
 from coordination.celery_outbox.sending.repository import SavedMessages
-from coordination.connections import celery_broker
+from coordination.connections import celery_addresses, celery_broker
+from coordination.connections.celery_broker import PublishResult
 from coordination.connections.database_errors import DATABASE_ERRORS
-from coordination.exceptions import CoordinationError, Unroutable
+from coordination.exceptions import CoordinationError, OutcomeUnknown, Unroutable
 from coordination.failpoints import hit
 from coordination.runtime import clock, deadlines
 
 logger = logging.getLogger(__name__)
 
 BATCH_SIZE: Final = 100
+BATCH_BYTES: Final = 1 << 20
+"""The most that one statement reads, or that one pipeline of several messages sends."""
 PAUSE_S: Final = 5.0
 """For how long callers leave sending to the sweeper, once the broker has failed."""
 PROBE_S: Final = 0.25
@@ -29,65 +39,207 @@ _paused_until = 0.0
 """0 unless the broker has failed the last caller."""
 
 
-def publish_leased(
-    rows: SavedMessages, tasks: Sequence[OutgoingTask], *, leased_at: float, is_probe: bool = False
-) -> bool:
-    """Publish messages in order, while their lease lasts. Return False in a broker outage.
+class LeasedBatch:
+    """Messages whose rows a sender has leased, and which it publishes once."""
 
-    With `is_probe`, the broker has only `PROBE_S` for the first message.
-    """
-    last_start = leased_at + LEASE_S - celery_broker.TIMEOUT_S - 1
-    sent: list[OutgoingTask] = []
-    try:
-        for number, task in enumerate(tasks):
-            if clock.monotonic() > last_start:
-                break
-            until = clock.monotonic() + PROBE_S if is_probe and number == 0 else math.inf
-            try:
-                deadlines.run(partial(task.publish, row_in=rows.using), until=until)
-            except CoordinationError as error:
-                logger.warning("The Celery task %s stays in the outbox: %s", task.name, error)
-                # It waits longer than the others, in case the message itself is the cause.
-                rows.postpone([task.id], error, delay_s=REFUSED_RETRY_S)
-                if not isinstance(error, Unroutable):
-                    rows.postpone([each.id for each in tasks[number + 1 :]], error, delay_s=RETRY_S)
+    def __init__(
+        self,
+        rows: SavedMessages,
+        tasks: Sequence[OutgoingTask],
+        known: ByQueue | None,
+        *,
+        leased_at: float,
+        extra_s: float = 0.0,
+        is_probe: bool = False,
+        may_defer: bool = False,
+    ) -> None:
+        """Prepare to publish at least one message.
+
+        Args:
+            rows: their database.
+            tasks: the messages, in order.
+            known: the consumers of the queues.
+            leased_at: the monotonic time at which the lease began.
+            extra_s: more time for a large message. The lease must be longer by twice as much.
+            is_probe: whether the broker has only `PROBE_S` for its first reply.
+            may_defer: whether these are first publishes, which may be recorded later.
+        """
+        self._rows = rows
+        self._tasks = tasks
+        self._known = known
+        self._broker = celery_broker.broker_of(tasks[0].app)
+        self._last_start = leased_at + LEASE_S + extra_s - celery_broker.TIMEOUT_S - 1
+        self._extra_s = extra_s
+        self._is_probe = is_probe
+        self._may_defer = may_defer
+        self._unmarked: list[OutgoingTask] = []
+
+    def publish(self) -> bool:
+        """Publish the messages in order, while their lease lasts. Return False in an outage."""
+        done = 0
+        try:
+            for second_copy, group in self._groups():
+                if clock.monotonic() > self._last_start:
+                    break
+                done += len(group)
+                if outage := self._publish_group(group, second_copy):
+                    self._postpone(self._tasks[done:], outage, RETRY_S)
                     return False
-            else:
-                sent.append(task)
-                hit("celery.published")
-    finally:
-        rows.mark_sent(sent)
-    return True
+                self._is_probe = False
+        finally:
+            self._rows.mark_sent(self._unmarked)
+        return True
+
+    def _groups(self) -> Iterator[tuple[SecondCopy, list[OutgoingTask]]]:
+        """Yield the runs of messages that can share a round trip and a way of recording."""
+        group: list[OutgoingTask] = []
+        size = 0
+        shared = SecondCopy.MAY_RUN
+        for task in self._tasks:
+            second_copy = task.second_copy(self._known)
+            size += len(task.message.body)
+            is_full = self._is_probe or len(group) >= self._broker.batch_max or size > BATCH_BYTES
+            if group and (is_full or second_copy is not shared):
+                yield shared, group
+                group, size = [], len(task.message.body)
+            group.append(task)
+            shared = second_copy
+        yield shared, group
+
+    def _publish_group(
+        self, group: list[OutgoingTask], second_copy: SecondCopy
+    ) -> CoordinationError | None:
+        """Publish messages together, and record the result. Return the error of an outage."""
+        may_repeat = second_copy is SecondCopy.DROPPED
+        until = clock.monotonic() + PROBE_S if self._is_probe else math.inf
+        # Neither an outage nor a probe's short deadline may leave these messages unconfirmed.
+        if second_copy is SecondCopy.MAY_RUN or (self._is_probe and not may_repeat):
+            try:
+                deadlines.run(self._broker.ping, until=until)
+            except CoordinationError as error:
+                return self._leave(group, [error] * len(group))
+            until = math.inf
+        if second_copy is SecondCopy.MAY_RUN and not (group := self._begin(group)):
+            return None
+        copies = [task.copy(row_in=self._rows.using) for task in group]
+        send = partial(self._broker.publish_all, may_repeat=may_repeat, extra_s=self._extra_s)
+        try:
+            result = deadlines.run(partial(send, copies), until=until)
+        except CoordinationError as error:
+            result = PublishResult([error] * len(group), copies=0)
+        if sent := [task for task, error in zip(group, result.errors, strict=True) if not error]:
+            hit("celery.published")
+            self._record_sent(sent, second_copy, copies=result.copies)
+            publish_events(sent)
+        if len(sent) == len(group):
+            return None
+        self._record_failures(group, result.errors, second_copy)
+        return self._leave(group, result.errors)
+
+    def _begin(self, group: list[OutgoingTask]) -> list[OutgoingTask]:
+        """Record that these messages may arrive. Return those that no other sender has begun."""
+        ids = [task.id for task in group]
+        try:
+            own = self._rows.begin_publish(ids)
+        except DATABASE_ERRORS:
+            with suppress(*DATABASE_ERRORS):  # only the reply may have been lost
+                self._rows.cancel_publish(ids)
+            raise
+        hit("celery.publishing")
+        return [task for task in group if task.id in own]
+
+    def _record_sent(
+        self, sent: list[OutgoingTask], second_copy: SecondCopy, *, copies: int
+    ) -> None:
+        if second_copy is SecondCopy.MAY_RUN or copies > 1:
+            self._rows.mark_sent(sent, copies=max(copies, 1))
+            return
+        may_defer = self._may_defer and second_copy is SecondCopy.DROPPED
+        if not (may_defer and sent_marks.deferred.add(self._rows, [task.id for task in sent])):
+            self._unmarked += sent
+
+    def _record_failures(
+        self,
+        group: list[OutgoingTask],
+        errors: Sequence[CoordinationError | None],
+        second_copy: SecondCopy,
+    ) -> None:
+        """Make each failed message's row say whether the message may have arrived."""
+        failed = {task.id: error for task, error in zip(group, errors, strict=True) if error}
+        unconfirmed = [id_ for id_, error in failed.items() if isinstance(error, OutcomeUnknown)]
+        if second_copy is SecondCopy.MAY_RUN:
+            if unsent := [id_ for id_ in failed if id_ not in unconfirmed]:
+                self._rows.cancel_publish(unsent)
+        elif unconfirmed and second_copy is SecondCopy.DROPPED:
+            self._rows.count_copy(unconfirmed)
+        elif unconfirmed:
+            self._rows.mark_unconfirmed(unconfirmed)
+
+    def _leave(
+        self, group: list[OutgoingTask], errors: Sequence[CoordinationError | None]
+    ) -> CoordinationError | None:
+        """Leave the failed messages to the sweeper. Return the error of an outage, if it is one."""
+        failed = [(task, error) for task, error in zip(group, errors, strict=True) if error]
+        first, error = failed[0]
+        logger.warning("The Celery task %s stays in the outbox: %s", first.name, error)
+        is_outage = len(failed) == len(group) and not isinstance(error, Unroutable)
+        # The first waits longer than the others, in case that message itself is the cause.
+        refused = [first] if is_outage else [task for task, _ in failed]
+        self._postpone(refused, error, REFUSED_RETRY_S + self._extra_s)
+        if not is_outage:
+            return None
+        self._postpone(group[1:], error, RETRY_S)
+        return error
+
+    def _postpone(self, tasks: Sequence[OutgoingTask], error: Exception, delay_s: float) -> None:
+        if tasks:
+            self._rows.postpone([task.id for task in tasks], error, delay_s=delay_s)
+
+
+def cached_consumers(using: str, task: OutgoingTask) -> ByQueue | None:
+    """Return what this process knows of the queues of a task's broker, without waiting."""
+    return consumers.cache.get(using, celery_addresses.of_app(task.app))
 
 
 def publish_as_caller(using: str, tasks: Sequence[OutgoingTask], *, is_committed: bool) -> None:
-    """Publish those of the messages whose rows are committed. Never raises for an outage."""
+    """Publish those of the messages whose rows are committed. Never raises for an outage.
+
+    `is_committed` says that all of them are.
+    """
     global _paused_until  # noqa: PLW0603
     rows = SavedMessages(using)
     try:
         for start in range(0, len(tasks), BATCH_SIZE):
-            batch, now = tasks[start : start + BATCH_SIZE], clock.monotonic()
-            if now < _paused_until:
+            if clock.monotonic() < _paused_until:
                 return
-            leased_at = now
-            if not is_committed:
-                batch, leased_at = _committed_and_leased(rows, batch)
-            if not publish_leased(rows, batch, leased_at=leased_at, is_probe=bool(_paused_until)):
-                _paused_until = clock.monotonic() + PAUSE_S
-            elif batch:
-                _paused_until = 0.0
+            batch = tasks[start : start + BATCH_SIZE]
+            known = cached_consumers(using, batch[0])
+            batch, leased_at = _committed_and_leased(rows, batch, is_committed=is_committed)
+            if not batch:
+                continue
+            leased = LeasedBatch(
+                rows,
+                batch,
+                known,
+                leased_at=leased_at,
+                is_probe=bool(_paused_until),
+                may_defer=True,
+            )
+            _paused_until = 0.0 if leased.publish() else clock.monotonic() + PAUSE_S
     except DATABASE_ERRORS as error:
         logger.warning("Celery tasks in the outbox of %r are left to the sweeper: %s", using, error)
 
 
 def _committed_and_leased(
-    rows: SavedMessages, tasks: Sequence[OutgoingTask]
-) -> tuple[list[OutgoingTask], float]:
+    rows: SavedMessages, tasks: Sequence[OutgoingTask], *, is_committed: bool
+) -> tuple[Sequence[OutgoingTask], float]:
     """Return those of the messages that this caller may publish, and the start of their lease."""
     ids, now = [task.id for task in tasks], clock.monotonic()
     leased_at = min(task.leased_at for task in tasks)
-    if now - leased_at < LEASE_S / 10:
-        own = rows.untouched(ids)  # which spares the server a write
+    if now - leased_at >= LEASE_S / 10:
+        own, leased_at = rows.take(ids), now
+    elif is_committed:
+        return tasks, leased_at
     else:
-        own, leased_at = {id_ for (id_,) in rows.take(ids)}, now
+        own = rows.untouched(ids)  # which spares the server a write
     return [task for task in tasks if task.id in own], leased_at

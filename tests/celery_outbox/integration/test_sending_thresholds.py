@@ -7,9 +7,10 @@ import pytest
 from django.db import transaction
 from kombu import Exchange, Queue
 
-from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.sending import publishing, transactions
 from coordination.celery_outbox.sweeper import job
+from coordination.connections import celery_broker
+from coordination.connections.celery_broker import Broker
 from coordination.runtime import deadlines
 from tests.support.celery_outbox.in_process import as_in_production, shop
 from tests.support.celery_outbox.stopped_clocks import (
@@ -48,6 +49,7 @@ def rolled_back():
 
 
 def after_each_publish(monkeypatch, action):
+    monkeypatch.setattr(celery_broker, "PIPELINE_MAX", 1)
     monkeypatch.setattr(publishing, "hit", lambda _: action())
 
 
@@ -276,13 +278,14 @@ def test_sweeper_reports_no_progress_while_the_broker_is_down(fragile_outbox, ow
 def test_callers_pause_after_a_failure_and_probe_until_a_success(
     fragile_outbox, own_redis, clocks, monkeypatch
 ):
-    outbox, publish, limits_s = fragile_outbox, OutgoingTask.publish, {}
+    outbox, publish, limits_s = fragile_outbox, Broker.publish_all, {}
 
-    def note_limit(task, **options):
-        limits_s[task.task_id] = deadlines.cap(math.inf) - clocks.now_s
-        publish(task, **options)
+    def note_limit(broker, messages, **options):
+        limits_s[messages[0].options["headers"]["id"]] = deadlines.cap(math.inf) - clocks.now_s
+        return publish(broker, messages, **options)
 
-    monkeypatch.setattr(OutgoingTask, "publish", note_limit)
+    outbox.see_worker()
+    monkeypatch.setattr(Broker, "publish_all", note_limit)
     monkeypatch.setattr(publishing, "BATCH_SIZE", BATCH)
     own_redis.kill()
     outbox.send("failure", *numbered(BATCH, "behind the failure"))
@@ -314,13 +317,13 @@ def test_callers_pause_after_a_failure_and_probe_until_a_success(
 def test_pause_counts_from_the_end_of_the_failed_publish(
     fragile_outbox, own_redis, clocks, monkeypatch
 ):
-    publish = OutgoingTask.publish
+    publish = Broker.publish_all
 
-    def publish_slowly(task, **options):
+    def publish_slowly(*args, **options):
         clocks.now_s += PAUSE_S
-        publish(task, **options)
+        return publish(*args, **options)
 
-    monkeypatch.setattr(OutgoingTask, "publish", publish_slowly)
+    monkeypatch.setattr(Broker, "publish_all", publish_slowly)
     own_redis.kill()
     fragile_outbox.send("failure")
     own_redis.start()

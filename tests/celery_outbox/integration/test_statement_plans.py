@@ -14,6 +14,7 @@ from coordination.celery_outbox.message_runs import OnceRecord
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, TABLE
 from coordination.celery_outbox.run_endings import RunEnding
+from coordination.celery_outbox.sending import consumers
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.sweeper import job, repository, vanished_messages
 from coordination.celery_outbox.sweeper.repository import DueMessages
@@ -124,7 +125,8 @@ def actions():
         "end the holds of a worker": lambda: due.end_holds("holder"),
         "revoke": lambda: claimed.revoke(["few3"]),
         "hold": hold,
-        "take": lambda: saved.take([*saved.due(limit=10), "few4"]),
+        "take": lambda: saved.take([*saved.due(limit=10, brokers=[""], after_us=0), "few4"]),
+        "read the consumers": lambda: consumers.read("default", [""]),
         "verify": lambda: saved.untouched(["few4"]),
         "postpone": lambda: saved.postpone(["few4"], OSError(), delay_s=1),
     }

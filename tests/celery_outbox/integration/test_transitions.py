@@ -56,6 +56,12 @@ def publish(queue):
     return lambda row: SavedMessages("default").mark_sent([SimpleNamespace(id=row.id, queue=queue)])
 
 
+def hold_unconfirmed(row):
+    saved = SavedMessages("default")
+    saved.take_due([row.id], broker="", extra_s=0, bytes_max=1)
+    saved.hold([row.id])
+
+
 def judge(fate):
     event, changes = vanished_messages._CHANGES[vanished_messages.MessageFate[fate]]
     return lambda row: DueMessages("default").change_overdue([row.id], event, changes, now_us=2**62)
@@ -188,6 +194,7 @@ STATEMENTS = {
     "suspect": ("SUSPECT", judge("SUSPECT"), {}, {}),
     "resend": ("RESEND", judge("RESEND"), {}, {"sent": "saved"}),
     "hold": ("HOLD", judge("HOLD"), {}, {"sent": "held"}),
+    "hold unconfirmed": ("HOLD_UNCONFIRMED", hold_unconfirmed, {}, {"saved": "held"}),
     "give up": ("GIVE_UP", judge("GIVE_UP"), {}, {"sent": "lost"}),
     "expire": ("EXPIRE", judge("EXPIRE"), {}, {"sent": "expired"}),
     "hand over": ("HAND_OVER", judge("HAND_OVER"), {}, {"sent": "handed_over"}),
@@ -228,7 +235,7 @@ def test_only_a_saved_row_is_leased_or_postponed():
     rows = {state: store_messages(state.value)[0].id for state in CeleryState}
     saved = SavedMessages("default")
 
-    assert saved.take([*rows.values()]) == [(rows["saved"],)]
+    assert saved.take([*rows.values()]) == {rows["saved"]}
     saved.postpone([*rows.values()], OSError(), delay_s=1)
 
     assert [*CeleryMessage.objects.filter(error="OSError").values_list("state")] == [("saved",)]

@@ -9,7 +9,7 @@ from celery.app.trace import build_tracer
 from django.apps import apps
 from kombu import Queue
 
-from coordination.celery_outbox.sending import interception, publishing
+from coordination.celery_outbox.sending import consumers, interception, publishing
 from coordination.celery_outbox.sweeper import job
 from coordination.celery_outbox.tables import CeleryMessage
 from tests.support.transactions import broker
@@ -101,6 +101,7 @@ def shop(transactional_db, settings, monkeypatch):
     """Turn the setting on, and return a `LocalApp`."""
     settings.COORDINATION = settings.COORDINATION | {"CELERY_OUTBOX": True}
     monkeypatch.setattr(publishing, "_paused_until", 0.0)
+    consumers.cache.clear()
     broker.clear()
     local = LocalApp()
     yield local

@@ -14,7 +14,7 @@ from coordination.celery_outbox import portable_sql, queue_workers
 from coordination.celery_outbox.once import retention, running
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
-from coordination.celery_outbox.sending import new_rows, publishing
+from coordination.celery_outbox.sending import autocommit, new_rows, publishing
 from coordination.celery_outbox.sweeper import due_rows, job, saved_rows, surroundings
 from coordination.celery_outbox.tables import CeleryMessage
 from tests.support.celery_outbox.in_process import LocalApp
@@ -36,7 +36,7 @@ class Clocks:
         self._patch = patch
         # Far ahead, so that no deadline that the outbox derives from it can pass.
         self.now_s = float(int(time.monotonic()) + 1_000_000)
-        for module in (publishing, new_rows, due_rows, saved_rows, running, retention):
+        for module in (publishing, autocommit, new_rows, due_rows, saved_rows, running, retention):
             patch.setattr(module, "clock", self)
         self.now_us = int(PortableSql("default").value("SELECT {now}"))
         self.advance_database(0)

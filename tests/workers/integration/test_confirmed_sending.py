@@ -100,7 +100,7 @@ def test_sends_reuse_their_threads(app, monkeypatch):
 
     def noting(*args):
         threads.add(threading.current_thread())
-        publish(*args)
+        return publish(*args)
 
     monkeypatch.setattr(celery_broker._Session, "publish", noting)
     for _ in range(3 * celery_broker.CONNECTIONS_MAX):

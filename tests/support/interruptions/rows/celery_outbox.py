@@ -14,7 +14,7 @@ from coordination.celery_outbox.core.states import UNFINISHED
 from coordination.celery_outbox.once import running
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
-from coordination.celery_outbox.sending import interception, publishing
+from coordination.celery_outbox.sending import consumers, interception, publishing
 from coordination.celery_outbox.sweeper import due_rows, job, surroundings
 from coordination.celery_outbox.tables import CeleryBroker, CeleryMessage, CeleryWorker
 from coordination.connections import database_waits
@@ -45,6 +45,7 @@ class OutboxScene(Scene):
         object.__setattr__(options, "celery_outbox", ("shop.*",))
         self.patch.setattr(interception, "testmode", SimpleNamespace(active=lambda: False))
         self.patch.setattr(publishing, "_paused_until", 0.0)
+        consumers.cache.clear()
         self.patch.setattr(due_rows, "CHECK_S", 0.0)
         self.patch.setattr(due_rows, "_check_at", {})
         self.shop = LocalApp(task_default_queue=self.name, result_backend=None)

@@ -7,6 +7,7 @@ that turns the setting on or off could run a task twice.
 import sys
 import threading
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from celery import bootsteps, signals
@@ -15,7 +16,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from coordination import conf
 from coordination.celery_outbox.core.row_header import HEADER
-from coordination.connections import celery_compat, celery_patches
+from coordination.connections import celery_compat, celery_deliveries, celery_patches
 
 
 def is_enabled() -> bool:
@@ -31,9 +32,11 @@ def adopt(app: Any) -> None:
     # Parsing the setting would cache it, although a program may change it after `django.setup()`.
     raw = getattr(settings, "COORDINATION", None)
     if isinstance(raw, Mapping) and raw.get("CELERY_OUTBOX"):
+        from coordination.celery_outbox import purge_hooks
         from coordination.celery_outbox.sending import interception
 
         interception.install(app)
+        celery_patches.after_control_purge(purge_hooks.note_purge)
 
 
 def _trace(
@@ -62,6 +65,7 @@ class _OutboxStep(bootsteps.StartStopStep):
         consumer.concord_step = self
 
     def start(self, consumer: Any) -> None:
+        celery_patches.wrap_own_strategies(consumer, partial(self._run_strategy, consumer))
         if self._outbox is not None or is_enabled():
             self._connect(consumer)
 
@@ -81,6 +85,16 @@ class _OutboxStep(bootsteps.StartStopStep):
             self._connect(consumer)
         self._outbox.receive(request)
 
+    def _run_strategy(
+        self, consumer: Any, handler: Callable[..., Any], message: Any, *args: Any, **kwargs: Any
+    ) -> Any:
+        handle = partial(handler, message, *args, **kwargs)
+        if HEADER not in (message.headers or ()):
+            return handle()
+        if self._outbox is None:
+            self._connect(consumer)
+        return self._outbox.own_strategies.run(handle, message.headers)
+
     def _connect(self, consumer: Any) -> None:
         from coordination.celery_outbox.worker import main_process
 
@@ -90,7 +104,7 @@ class _OutboxStep(bootsteps.StartStopStep):
     def _submit(self, request: Any) -> Any:
         if self._outbox is None:
             return self._start_request(request)
-        return self._outbox.gate.submit(request)
+        return self._outbox.submit(request)
 
 
 @signals.worker_init.connect(dispatch_uid=__name__)
@@ -106,6 +120,9 @@ def _on_worker_init(sender: Any, **_: Any) -> None:
 
 @signals.task_received.connect(dispatch_uid=__name__)
 def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
+    expected = request.request_dict.pop(celery_deliveries.QUEUE_HEADER, None)
+    if expected and celery_deliveries.may_be_from_other_queue(sender, request, expected):
+        request.request_dict.pop(HEADER, None)  # a claim would drop one of the two queues' copies
     if HEADER in request.request_dict and hasattr(sender, "concord_step"):
         sender.concord_step.receive(sender, request)
 

@@ -95,7 +95,7 @@ class _LosingSession(Session):
 
 class _PublishSession(_LosingSession):
     def texts(self, request):
-        is_task = b"concord_row" in request and (b"LPUSH" in request or _AMQP_PUBLISH in request)
+        is_task = b"argsrepr" in request and (b"LPUSH" in request or _AMQP_PUBLISH in request)
         return [b"PUBLISH"] * is_task
 
 

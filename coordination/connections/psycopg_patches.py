@@ -81,6 +81,41 @@ def _wait_with_poll(raw: Any, generator: Any, interval: float = 0.1) -> Any:
         raise
 
 
+def watch_statements(raw: Any, listener: Callable[[object], None]) -> None:
+    """Call `listener(query)` before each statement of a session, until `unwatch_statements`.
+
+    Django's `execute_wrapper()` misses the savepoints of code that uses psycopg's connection. The
+    query is None for a commit, and for either end of psycopg's `transaction()`.
+    """
+    _report_statements()
+    unwrap(raw).concord_listener = listener
+
+
+def unwatch_statements(raw: Any) -> None:
+    """Undo `watch_statements`."""
+    vars(unwrap(raw)).pop("concord_listener", None)
+
+
+@cache
+def _report_statements() -> None:
+    def report(owner: Any, name: str, query_of: Callable[..., object]) -> None:
+        original = getattr(owner, name)
+
+        @wraps(original)
+        def method(self: Any, *args: Any, **kwargs: Any) -> Any:
+            if (listener := getattr(self.connection, "concord_listener", None)) is not None:
+                listener(query_of(*args, **kwargs))
+            return original(self, *args, **kwargs)
+
+        setattr(owner, name, method)
+
+    report(psycopg.Cursor, "execute", lambda query, *_, **__: query)
+    report(psycopg.Connection, "rollback", lambda: "ROLLBACK")
+    report(psycopg.Connection, "commit", lambda: None)
+    report(psycopg.Transaction, "__enter__", lambda: None)
+    report(psycopg.Transaction, "__exit__", lambda *_: None)
+
+
 def set_alias(raw: Any, alias: str) -> None:
     """Note which of Django's databases a session belongs to."""
     unwrap(raw).concord_alias = alias

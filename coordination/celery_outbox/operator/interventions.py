@@ -68,11 +68,20 @@ def _change(
     outcome: BulkOutcome,
     using: str,
 ) -> None:
-    for batch in _batches(ids[using]):
+    def change(batch: Sequence[str]) -> list[str]:
         changed = _change_batch(action, batch, states, using)
         outcome.changed += changed
         outcome.skipped += len(batch) - len(changed)
         outcome.remaining -= len(batch)
+        return changed
+
+    for batch in _batches(ids[using]):
+        if action is Action.DISCARD_CELERY_TASK:
+            from coordination.celery_outbox.sending import discards  # it imports Celery
+
+            discards.discard(using, batch, change, reason="discard")
+        else:
+            change(batch)
 
 
 def _change_batch(

@@ -3,11 +3,13 @@
 Celery still builds and routes the message, and sends its signals, in the caller's thread.
 """
 
+import asyncio
 import inspect
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from celery import Celery
 from django.db import connections
@@ -17,13 +19,23 @@ from coordination.celery_outbox.core import patterns
 from coordination.celery_outbox.core.row_header import HEADER
 from coordination.celery_outbox.message_runs import current_run
 from coordination.celery_outbox.outgoing import OutgoingTask
-from coordination.celery_outbox.sending import autocommit, transactions
+from coordination.celery_outbox.sending import autocommit, cancellations, transactions
+from coordination.celery_outbox.sending.uncommitted import CalledTask
 from coordination.celery_support import application, sending
 from coordination.celery_support.default_routes import TASK_PREFIX
-from coordination.connections import celery_messages, celery_patches, thread_pools
+from coordination.connections import (
+    celery_messages,
+    celery_patches,
+    celery_task_locks,
+    thread_pools,
+)
 from coordination.connections.celery_messages import RecordingProducer
-from coordination.connections.django_db import testcase
+from coordination.connections.celery_task_locks import Unlock
+from coordination.connections.django_db import atomic_blocks, testcase
+from coordination.connections.django_db.async_connection_thread import outside_event_loop
 from coordination.runtime import testmode
+
+T = TypeVar("T")
 
 _POSITIONAL: Final = tuple(inspect.signature(Celery.send_task).parameters)[2:]
 _WAITS: Final = ("wait_for_pending", "iter_native")
@@ -57,7 +69,7 @@ def _send_task(app: Any, send_task: Callable[..., Any], name: str, *args: Any, *
     options = dict(zip(_POSITIONAL, args, strict=False)) | given
     if not covers(name) or not _uses_projects_broker(app, options):
         return send_task(name, *args, **given)
-    using = thread_pools.call_in_sync_caller(_database_to_join)
+    using = _in_callers_transaction(_database_to_join)
     is_mocked = not hasattr(send_task, "__self__")
     if testmode.active() and (using is None or is_mocked):
         return send_task(name, *args, **given)
@@ -68,9 +80,38 @@ def _send_task(app: Any, send_task: Callable[..., Any], name: str, *args: Any, *
     if producer.task is not None:  # a test may have replaced the method
         message = producer.task.with_reply_queue(app)
         queue = message.only_queue(app)
-        task = OutgoingTask(app=app, name=name, message=message, queue=queue, event=producer.event)
+        task = CalledTask(app=app, name=name, message=message, queue=queue, event=producer.event)
+        if using is not None:
+            task.unlock = _unlock_of(task, options)
+            task.is_from_receiver = cancellations.is_in_receiver()
         _hand_over(task, using)
     return result
+
+
+def _unlock_of(task: OutgoingTask, options: Mapping[str, Any]) -> Unlock | None:
+    task_class = options.get("task_type")  # only `apply_async()` passes it, and acquires a lock
+    if celery_task_locks.has_lock(task_class):
+        args, kwargs = options.get("args"), options.get("kwargs")
+        with suppress(Exception):  # the library has then computed no key from these arguments
+            return celery_task_locks.unlock_for(
+                task_class, task.task_id, args, kwargs, has_started=False
+            )
+    return None
+
+
+def _in_callers_transaction(call: Callable[[], T]) -> T:
+    """Run `call` where it sees the connections of the sync code that waits for this coroutine."""
+    return thread_pools.call_in_sync_caller(partial(_in_atomic_around_loop, call))
+
+
+def _in_atomic_around_loop(call: Callable[[], T]) -> T:
+    if asyncio._get_running_loop() is not None and not atomic_blocks.open_aliases():
+        # Django hides a thread's connections from its event loop. An `atomic()` among them is
+        # around the loop, as around `asyncio.run()`, and so cannot end while the coroutine runs.
+        with outside_event_loop():
+            if atomic_blocks.open_aliases():
+                return call()
+    return call()
 
 
 def _database_to_join() -> str | None:
@@ -101,9 +142,10 @@ def _hand_over(task: OutgoingTask, using: str | None) -> None:
         return
     for name in _WAITS:
         celery_patches.divert(task.app.backend, name, _wait_for_result, when=lambda: True)
+    celery_patches.divert(task.app.backend, "get_task_meta", _read_result, when=lambda: True)
     # Concord's own senders, such as beat, count on a task as soon as the call has returned.
     save = partial(transactions.save, task, using)
-    if sending.is_confirming() or not thread_pools.call_in_sync_caller(save):
+    if sending.is_confirming() or not _in_callers_transaction(save):
         autocommit.send(task)
 
 
@@ -115,8 +157,13 @@ def _continues_current_task(task: OutgoingTask) -> bool:
 
 
 def _wait_for_result(wait: Callable[..., Any], result: Any, *args: Any, **kwargs: Any) -> Any:
-    thread_pools.call_in_sync_caller(partial(transactions.send_awaited, [*_task_ids(result)]))
+    _in_callers_transaction(partial(transactions.send_awaited, [*_task_ids(result)]))
     return wait(result, *args, **kwargs)
+
+
+def _read_result(read: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> Any:
+    _in_callers_transaction(partial(transactions.send_if_polled, str(task_id)))
+    return read(task_id, *args, **kwargs)
 
 
 def _task_ids(result: Any) -> Iterator[str]:

@@ -1,17 +1,21 @@
 """The statements with which a caller saves its messages."""
 
+import json
+from base64 import b64encode
 from collections.abc import Sequence
 from typing import Any, Final
 
 from django.db import DatabaseError, connections
 
+from coordination import conf
 from coordination.celery_outbox import payloads, relay, row_sql
 from coordination.celery_outbox.core.loss_rules import LEASE_US
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.outgoing import OutgoingTask
-from coordination.celery_outbox.row_sql import TABLE
+from coordination.celery_outbox.row_sql import INDEXED_TABLE, TABLE
 from coordination.connections import celery_addresses
 from coordination.connections.database_errors import ErrorKind, classify
+from coordination.connections.django_db import atomic_blocks
 from coordination.runtime import clock
 
 _SAVE_IN_POSTGRESQL: Final = """
@@ -25,7 +29,17 @@ _SAVE: Final = f"""
 VALUES (%(id)s, %(node)s, %(task_id)s, %(task)s, %(retries)s, %(queue)s, %(priority)s,
     %(broker)s, {row_sql.target(MessageEvent.SAVE)}, %(payload)s, {{now}}, %(eta_us)s,
     %(expires_us)s, {{now}} + %(lease_us)s) {{unless_present}}"""
-_EXISTS: Final = f"SELECT 1 FROM {TABLE} WHERE id = %(id)s"
+# The sweeper orders by `created_us`. An insert takes longer than the microsecond that it adds.
+_SAVE_MANY_IN_POSTGRESQL: Final = f"""
+INSERT INTO {TABLE} (id, node, task_id, task, retries, queue, priority, broker, state, payload,
+    created_us, eta_us, expires_us, due_us)
+SELECT id, %s, task_id, task, retries, queue, priority, broker, {row_sql.target(MessageEvent.SAVE)},
+    decode(payload, 'base64'), {{now}} + position, eta_us, expires_us, {{now}} + position + lease_us
+FROM json_to_recordset(%s) AS new (position int, id text, task_id text, task text, retries int,
+    queue text, priority int, broker text, payload text, eta_us bigint, expires_us bigint,
+    lease_us bigint)
+ON CONFLICT DO NOTHING RETURNING 1"""
+_EXISTING: Final = f"SELECT id FROM {INDEXED_TABLE} WHERE id {{among}}"
 _DELETE: Final = f"DELETE FROM {TABLE} WHERE id {{among}}"
 
 
@@ -66,15 +80,31 @@ class NewMessages:
                 raise
             return bool(cursor.rowcount)
 
+    def save_many_in_transaction(self, connection: Any, tasks: Sequence[OutgoingTask]) -> None:
+        """Insert rows with one statement, in a PostgreSQL transaction that is known to write."""
+        now = clock.monotonic()
+        records = []
+        for position, task in enumerate(tasks):
+            task.leased_at = now
+            columns = _columns(task, lease_us=LEASE_US)
+            payload = b64encode(columns["payload"]).decode()
+            records.append(columns | {"position": position, "payload": payload})
+        sql, _ = self._sql.render(_SAVE_MANY_IN_POSTGRESQL, {})
+        atomic_blocks.run_unobserved(connection, sql, conf.current().node, json.dumps(records))
+
     def exists(self, row_id: str) -> bool:
         """Return whether a row has committed."""
-        return bool(self._sql.rows(_EXISTS, id=row_id))
+        return bool(self.existing([row_id]))
 
-    def exists_in_transaction(self, row_id: str) -> bool:
-        """Return whether the open transaction has a row, which a savepoint may have undone."""
+    def existing(self, ids: Sequence[str]) -> set[str]:
+        """Return those of the ids whose rows have committed."""
+        return {row_id for (row_id,) in self._sql.rows(_EXISTING, among=ids)}
+
+    def existing_in_transaction(self, ids: Sequence[str]) -> set[str]:
+        """Return those of the ids whose rows no savepoint of the open transaction has undone."""
         with connections[self.using].cursor() as cursor:
-            cursor.execute(_EXISTS, {"id": row_id})
-            return cursor.fetchone() is not None
+            cursor.execute(*self._sql.render(_EXISTING, {"among": ids}))
+            return {row_id for (row_id,) in cursor.fetchall()}
 
     def delete_in_transaction(self, row_id: str) -> bool:
         """Delete a row in the open transaction. Return whether it was there."""

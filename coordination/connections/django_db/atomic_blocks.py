@@ -1,7 +1,7 @@
 """Inspects and repairs the state of `atomic()` blocks, and runs code outside of them."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Container, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
 from django.db import DatabaseError, Error, connections, models
@@ -12,14 +12,19 @@ from psycopg.pq import TransactionStatus
 
 from coordination.connections import psycopg_patches
 from coordination.connections.django_db import patches, tenants, testcase
-from coordination.connections.django_db.database import close_if_in_transaction, in_transaction
+from coordination.connections.django_db.database import (
+    close_if_in_transaction,
+    has_transaction,
+    in_transaction,
+)
 from coordination.connections.django_db.deadlines import (
     atomic_with_deadline,
     close_if_streaming,
     translate_timeouts,
 )
 from coordination.connections.django_db.lifecycle import settings_without_pool, without_pool
-from coordination.connections.django_db.transaction_events import has_failed
+from coordination.connections.django_db.own_atomic import OwnAtomic
+from coordination.connections.django_db.transaction_events import group_of, has_failed
 
 # A write to a foreign table gets no transaction id, but takes a lock.
 _HAS_WRITTEN = """
@@ -109,6 +114,39 @@ def outside_transaction(using: str) -> Iterator[None]:
     finally:
         patches.set_connection(using, original)
         temporary.close()
+
+
+def used_connections() -> list[BaseDatabaseWrapper]:
+    """Return this thread's connections, apart from those that are dormant in a block."""
+    opened = connections.all(initialized_only=True)
+    return [each for each in opened if patches.trapped_alias(each) is None]
+
+
+def is_doomed(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether the current work of the open transaction can only roll back."""
+    is_closed = connection.in_atomic_block and connection.closed_in_transaction
+    return connection.needs_rollback or is_closed or has_failed(connection)
+
+
+@contextmanager
+def protect_transactions(*, ended: Container[str] = ()) -> Iterator[None]:
+    """Keep a database error in the block from breaking the thread's open transactions.
+
+    The transactions of the databases `ended` are over. If their autocommit is off, the block gets
+    another connection, so that it begins no transaction that the caller would have to end.
+    """
+    with ExitStack() as stack:
+        for connection in filter(has_transaction, used_connections()):
+            group = group_of(connection)
+            if is_doomed(connection) or (group is not None and not group.can_commit()):
+                continue
+            if connection.in_atomic_block or is_idle_in_transaction(connection):
+                # With autocommit off, leaving this level would also end the one that is exiting.
+                stack.callback(setattr, connection, "in_atomic_block", connection.in_atomic_block)
+                stack.enter_context(OwnAtomic(connection.alias))
+            elif connection.alias in ended:
+                stack.enter_context(outside_transaction(connection.alias))
+        yield
 
 
 def swap_in_spare(other: BaseDatabaseWrapper) -> BaseDatabaseWrapper:

@@ -6,23 +6,39 @@ management. `TransactionEvents` is therefore a layer of the connection's hooks.
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Any, Protocol
 
 import django.db
 from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.pq import TransactionStatus
 
+from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db import lazy_transaction, patches
 from coordination.connections.django_db.connection_state import Proceed
 from coordination.connections.django_db.errors import CommitRefused, DatabaseLockLost
+from coordination.exceptions import OutcomeUnknown
 
 logger = logging.getLogger("django.db.backends.base")  # where Django reports a failed hook
 
 CommitHook = tuple[set[str], Callable[[], object], bool]
 """Django's record of an `on_commit()` call: the open savepoints, the callback and `robust`."""
+
+
+class CommitStatus(Enum):
+    """What this process knows about the commit of a transaction."""
+
+    UNSENT = auto()
+    """Neither Django nor Concord has sent a commit."""
+    IN_DOUBT = auto()
+    """A commit may still be applied, although the database does not show it yet."""
+    DECIDED = auto()
+    """What the database does not show now will never commit."""
+    CONFIRMED = auto()
+    """The server has confirmed the connection's own commit."""
 
 
 class WriteTracker(Protocol):
@@ -58,6 +74,8 @@ class CommitGroup(Protocol):
 
     def call_on_join(self, callback: Callable[[Any], None]) -> None: ...
 
+    def call_after_savepoint(self, callback: Callable[[], None]) -> None: ...
+
     def can_commit(self) -> bool: ...
 
     def abandon(self) -> None: ...
@@ -69,6 +87,7 @@ class EndCallback:
     def __init__(self, call: Callable[[], object] | None, connection: BaseDatabaseWrapper) -> None:
         self._call = call
         self.savepoints = set(connection.savepoint_ids)
+        self.commit_status = CommitStatus.UNSENT
         self.has_left_thread = False
         """Whether the thread has gone on to other work, although the transaction has not ended."""
 
@@ -80,6 +99,15 @@ class EndCallback:
     def ends_with(self, sid: str) -> bool:
         """Return whether the rollback of this savepoint runs the callback."""
         return sid in self.savepoints
+
+    def before_commit(self) -> None:
+        """React to the connection's own commit, which is about to be sent."""
+
+    def after_savepoint_rollback(self) -> None:
+        """React to the rollback of any savepoint, once all databases of a block have had it."""
+
+    def before_session_ends(self) -> None:
+        """React to the session's closing, or its return to a pool."""
 
     def end_in_test_case(self) -> None:
         """React to the end of an `atomic()` that would commit if no `TestCase` were around it."""
@@ -128,8 +156,10 @@ class TransactionEvents:
         try:
             self.is_committing = True
             announce_commit(connection)
-            will_roll_back = self.tracker is not None and has_failed(connection)
-            proceed()
+            for callback in self.end_callbacks:
+                callback.before_commit()
+            will_roll_back = self.has_subscribers and has_failed(connection)
+            self._send_commit(proceed, connection, will_roll_back=will_roll_back)
             committed = not will_roll_back
         except CommitRefused:
             with suppress(django.db.Error):  # the caller of a manual `commit()` would not
@@ -141,6 +171,20 @@ class TransactionEvents:
             # conflict.
             self._finish_tracker(committed=committed)
         self._end_if_manual(connection)
+
+    def _send_commit(self, proceed: Proceed, connection: Any, *, will_roll_back: bool) -> None:
+        # After an earlier attempt, this commit does not speak for all of a callback's writes.
+        first = [each for each in self.end_callbacks if each.commit_status is CommitStatus.UNSENT]
+        is_intercepted = patches.state_of(connection).own_commit is not None
+        note_commit(self.end_callbacks, CommitStatus.IN_DOUBT)
+        try:
+            proceed()
+        except Exception as error:
+            if is_rejection(error):
+                note_commit(first, CommitStatus.DECIDED)
+            raise
+        if not is_intercepted:
+            note_commit(first, CommitStatus.DECIDED if will_roll_back else CommitStatus.CONFIRMED)
 
     def rollback(self, proceed: Proceed, connection: Any) -> None:
         """Report the rollback to the tracker."""
@@ -173,7 +217,9 @@ class TransactionEvents:
                 _run(self.take_end_callbacks())
 
     def end_session(self, proceed: Proceed, _connection: Any) -> Any:
-        """Report to the tracker that its session is gone."""
+        """Report to the subscribers that their session is gone."""
+        for callback in self.end_callbacks:
+            callback.before_session_ends()
         self._finish_tracker(committed=False)
         return proceed()
 
@@ -192,6 +238,15 @@ class TransactionEvents:
         callbacks = self.end_callbacks
         _run([callback for callback in callbacks if callback.ends_with(sid)])
         callbacks[:] = [callback for callback in callbacks if not callback.ends_with(sid)]
+        for callback in list(callbacks):
+            self.call_after_savepoint(callback.after_savepoint_rollback)
+
+    def call_after_savepoint(self, callback: Callable[[], None]) -> None:
+        """Call `callback` as soon as the transaction can be used, during a savepoint's rollback."""
+        if self.group is None:
+            callback()
+        else:
+            self.group.call_after_savepoint(callback)
 
     def _end_if_manual(self, connection: Any) -> None:
         # If autocommit is off, no call of `set_autocommit` follows.
@@ -223,6 +278,21 @@ def subscribe_to_end(connection: BaseDatabaseWrapper, callback: EndCallback) -> 
     of(connection).end_callbacks.append(callback)
     if not connection.in_atomic_block:
         connection.commit_on_exit = False  # as `atomic()` notes that autocommit is off
+
+
+def note_commit(callbacks: Iterable[EndCallback], status: CommitStatus) -> None:
+    """Record what is known about the commit for which the callbacks wait."""
+    for callback in callbacks:
+        callback.commit_status = status
+
+
+def is_rejection(error: BaseException | None) -> bool:
+    """Return whether an error of a commit proves that the server is not still applying it."""
+    if isinstance(error, CommitRefused):
+        return True
+    if not isinstance(error, django.db.Error) or isinstance(error, OutcomeUnknown):
+        return False
+    return classify(error) not in (ErrorKind.UNREACHABLE, ErrorKind.TIMEOUT)
 
 
 def end_in_test_case(connection: BaseDatabaseWrapper) -> None:

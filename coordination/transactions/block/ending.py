@@ -27,6 +27,7 @@ from coordination.connections.django_db.errors import (
 )
 from coordination.connections.django_db.transaction_events import (
     CommitHook,
+    CommitStatus,
     DetachedCallbacks,
     WriteTracker,
 )
@@ -176,6 +177,7 @@ class BlockEnding:
             case CommitKind.PLAIN:
                 self._commit_alone(next(iter(written), self._members[0]))
             case CommitKind.SEQUENTIAL:
+                self._note(CommitStatus.IN_DOUBT)
                 _commit_in_sequence(list(written))
                 self.is_committed = True
                 self._leave(self._members[0])
@@ -201,8 +203,20 @@ class BlockEnding:
             self._finish_trackers()
             for member in () if self._is_in_test_case else self._members:
                 commit_guards.take(member.connection)  # which a failed commit has not reached
+            if self._is_decided(error):
+                self._note(CommitStatus.DECIDED)
             # No lock may be released before every database has rolled back.
             self._callbacks.run(committed=False)
+
+    def _is_decided(self, error: BaseException | None) -> bool:
+        """Return whether a commit was sent, and can no longer change what the databases show."""
+        if self._shared is not None:
+            return self.is_committed and error is None
+        was_rejected = self.is_shared is not None and transaction_events.is_rejection(error)
+        return self.is_committed or was_rejected
+
+    def _note(self, status: CommitStatus) -> None:
+        transaction_events.note_commit(self._callbacks.end_callbacks, status)
 
     def _announcement(self, created: BlockTransaction | None) -> Announcement | None:
         settings = conf.current()
@@ -247,6 +261,7 @@ class BlockEnding:
         self._commit_alone(member)
 
     def _commit_alone(self, written: BlockDatabase) -> None:
+        self._note(CommitStatus.IN_DOUBT)
         try:
             deadlines.run(partial(self._leave, written), until=cleanup_due(self._due))
         except django.db.Error as error:
@@ -268,6 +283,7 @@ class BlockEnding:
 
     def _commit_shared(self, transaction: SharedCommit, written: Written) -> None:
         self._shared = transaction
+        self._note(CommitStatus.IN_DOUBT)
         self._clear_limits()
         checks_s = clock.monotonic() - self._started
         try:
@@ -306,6 +322,8 @@ class BlockEnding:
                 of_participants = transaction.take_callbacks()
                 self._hooks += of_participants.hooks
                 self._callbacks.end_callbacks += of_participants.end_callbacks
+                if outcome is Outcome.ABORTED:
+                    self._note(CommitStatus.DECIDED)
             self._finish_trackers()
         transaction.require_whole()
         return outcome

@@ -38,6 +38,8 @@ class Levels:
         self._exits = 0
         self.is_repeating = False
         """Whether a call is being repeated on each database, where it must not spread again."""
+        self.after_savepoint: list[Callable[[], None]] = []
+        """What waits until every database has rolled back to a savepoint."""
         self.registered_hooks: list[CommitHook] = []
         self.marked_by_level: set[Any] = set()
         """The connections that only a failed level without a savepoint has marked for rollback."""
@@ -159,6 +161,11 @@ class Levels:
         self.cause.expire()
         if discarded is not None:
             discarded.report()
+        self._run_after_savepoint()
+
+    def _run_after_savepoint(self) -> None:
+        while self.after_savepoint:
+            self.after_savepoint.pop(0)()
 
     def writes_to_discard(self) -> DiscardedWrites | None:
         """Return the writes of the other databases, if a swallowed error prevents a commit."""
@@ -237,6 +244,7 @@ class Levels:
         self._repeat("savepoint_rollback", proceed, connection, sid)
         if not self.is_repeating:
             self.cause.expire()
+            self._run_after_savepoint()
 
     def _repeat(self, name: str, proceed: Proceed, connection: Any, *args: Any) -> Any:
         others = self._listed_with(connection)

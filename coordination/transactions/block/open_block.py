@@ -136,6 +136,10 @@ class OpenBlock:
         """Call `callback(connection)` whenever the code of the block makes a database join."""
         self._join_callbacks.append(callback)
 
+    def call_after_savepoint(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once every database has finished the current rollback to a savepoint."""
+        self._levels.after_savepoint.append(callback)
+
     @property
     def handle(self) -> AtomicTransaction:
         """What `as tx` gives. It needs the name, which a plain commit of `atomic()` does not."""

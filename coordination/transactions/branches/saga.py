@@ -86,7 +86,7 @@ def _forward_prepared(work: BranchWork, participant: Participant) -> BranchResul
         run_project_code(partial(hooks.run_and_log, committed=not result.actual.heuristic))
         return result
     finally:
-        hooks.run(committed=False)
+        hooks.take().run(committed=False)  # the outcome may be unknown
 
 
 def _prepare_and_commit(work: BranchWork, participant: Participant) -> BranchResult:

@@ -373,6 +373,8 @@ class XaAttempt:
         except CommitRefused as refusal:
             self._seal = refusal
             return database.start(using, Statement("SELECT 1"))  # the caller expects a request
+        waiting = transaction_events.of(connections[using]).end_callbacks
+        transaction_events.note_commit(waiting, transaction_events.CommitStatus.IN_DOUBT)
         first = [*self._before_seal(), *self._save_result(), *map(Statement, sql.pin)]
         final = [*before, Statement(sql.command), *after]
         self._seal = _Seal(sql, first_count=len(first), final=final, command_index=len(before))

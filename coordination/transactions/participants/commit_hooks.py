@@ -5,7 +5,12 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import TypeVar
 
-from coordination.connections.django_db.transaction_events import CommitHook, DetachedCallbacks
+from coordination.connections.django_db.transaction_events import (
+    CommitHook,
+    CommitStatus,
+    DetachedCallbacks,
+    note_commit,
+)
 from coordination.security import encryption
 
 logger = logging.getLogger(__name__)
@@ -59,8 +64,11 @@ class CommitHooks:
         return taken
 
     def run(self, *, committed: bool) -> None:
-        """Run the callbacks as after a commit, or as after a rollback."""
-        self.take().run(committed=committed)
+        """Run the callbacks after a commit, or after a rollback that is certain."""
+        callbacks = self.take()
+        if not committed:
+            note_commit(callbacks.end_callbacks, CommitStatus.DECIDED)
+        callbacks.run(committed=committed)
 
     def run_and_log(self, *, committed: bool) -> None:
         """Like `run`, where no caller can receive a hook's exception."""

@@ -1,0 +1,143 @@
+"""Gives an ending to the tasks of stored rows, which an operator or the sweeper discards."""
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from celery import current_app
+from django.db import connections, transaction
+
+from coordination.celery_outbox import payloads
+from coordination.celery_outbox.portable_sql import PortableSql
+from coordination.celery_outbox.row_sql import INDEXED_TABLE
+from coordination.celery_outbox.sending import cancellations
+from coordination.celery_outbox.sending.cancellations import CancelledMessage, CancelReason
+from coordination.celery_outbox.signals import task_cancelled
+from coordination.celery_support import application
+from coordination.connections import celery_calls, celery_task_locks
+from coordination.connections.celery_calls import DecodedCall
+from coordination.connections.celery_task_locks import Unlock
+from coordination.exceptions import DecryptionFailed
+
+BATCH_ROWS: Final = 500
+BATCH_BYTES: Final = 4 * 1024 * 1024
+
+# A message without a queue names no row, so a copy of it may run despite the discard.
+_SUMMARIES: Final = f"""
+SELECT id, task, task_id, starts, COALESCE(LENGTH(payload), 0) FROM {INDEXED_TABLE}
+WHERE id {{among}} AND queue <> ''"""
+_PAYLOADS: Final = f"SELECT id, payload FROM {INDEXED_TABLE} WHERE id {{among}}"
+
+
+class _RowSummary(NamedTuple):
+    id: str
+    name: str
+    task_id: str
+    starts: int
+    size: int
+    locking_task: Any = None
+    """The task's class, if its calls hold a lock."""
+
+
+def discard(
+    using: str,
+    ids: Sequence[str],
+    update: Callable[[Sequence[str]], Collection[str]],
+    *,
+    reason: CancelReason,
+) -> int:
+    """Discard rows with `update`, and end their tasks once that has committed. Return their number.
+
+    `update` gets a batch of the ids, and returns those that it has discarded. Raises
+    `DATABASE_ERRORS`, after which the earlier batches stay discarded.
+    """
+    sql = PortableSql(using)
+    total = 0
+    for batch, concerned in _batches(sql, ids):
+        stored = _payloads_of(sql, concerned)  # which the update deletes
+        discarded = set(update(batch))
+        total += len(discarded)
+        if messages := [_read(row, stored.get(row.id)) for row in concerned if row.id in discarded]:
+            _after_commit(using, partial(cancellations.announce, messages, reason))
+    return total
+
+
+def _batches(
+    sql: PortableSql, ids: Sequence[str]
+) -> Iterator[tuple[Sequence[str], list[_RowSummary]]]:
+    """Yield all ids in batches, each with those of its rows whose payloads are needed."""
+    for start in range(0, len(ids), BATCH_ROWS):
+        chunk = ids[start : start + BATCH_ROWS]
+        summaries = _concerned_rows(sql, chunk)
+        batch: list[str] = []
+        concerned: list[_RowSummary] = []
+        size = 0
+        for row_id in chunk:
+            if (row := summaries.get(row_id)) is not None:
+                if concerned and size + row.size > BATCH_BYTES:
+                    yield batch, concerned
+                    batch = []
+                    concerned = []
+                    size = 0
+                concerned.append(row)
+                size += row.size
+            batch.append(row_id)
+        yield batch, concerned
+
+
+def _concerned_rows(sql: PortableSql, ids: Sequence[str]) -> dict[str, _RowSummary]:
+    has_receivers = task_cancelled.has_listeners()
+    if not has_receivers and not celery_task_locks.is_library_installed():
+        return {}
+    rows = [_RowSummary(*row) for row in sql.rows(_SUMMARIES, among=ids)]
+    classes = {name: _locking_task(name) for name in {row.name for row in rows}}
+    rows = [row._replace(locking_task=classes[row.name]) for row in rows]
+    return {row.id: row for row in rows if has_receivers or row.locking_task is not None}
+
+
+def _payloads_of(sql: PortableSql, rows: Sequence[_RowSummary]) -> dict[str, bytes | None]:
+    found = sql.rows(_PAYLOADS, among=[row.id for row in rows]) if rows else []
+    return {row[0]: row[1] for row in found}
+
+
+def _locking_task(name: str) -> Any:
+    if not celery_task_locks.is_library_installed():
+        return None
+    try:
+        application.import_projects_app()
+        task = celery_task_locks.find_task(current_app._get_current_object(), name)  # type: ignore[attr-defined]
+    except Exception as error:  # noqa: BLE001 - the project's modules must not prevent a discard
+        cancellations.log_kept_lock(name, error)
+        return None
+    return task if celery_task_locks.has_lock(task) else None
+
+
+def _read(row: _RowSummary, payload: bytes | None) -> CancelledMessage:
+    calls = [DecodedCall(row.name, row.task_id)]
+    try:
+        if payload is not None:
+            calls = celery_calls.read_calls(row.name, payloads.from_payload(payload, row.id))
+    except (DecryptionFailed, ValueError, TypeError, KeyError):
+        pass
+    if row.starts:  # a lost run may have sent its successors
+        calls = calls[:1]
+    unlock: Unlock | None = None
+    if row.locking_task is not None:
+        unlock = partial(_unlock, row.locking_task, calls[0], has_started=bool(row.starts))
+    return CancelledMessage(name=row.name, read_calls=lambda: calls, unlock=unlock)
+
+
+def _unlock(task: Any, call: DecodedCall, *, has_started: bool) -> None:
+    if call.args is None:
+        raise ValueError("its arguments are not stored as readable JSON.")
+    unlock = celery_task_locks.unlock_for(
+        task, call.task_id, call.args, call.kwargs, has_started=has_started
+    )
+    unlock()
+
+
+def _after_commit(using: str, call: Callable[[], None]) -> None:
+    if connections[using].in_atomic_block:  # as in the admin under ATOMIC_REQUESTS
+        transaction.on_commit(call, using=using)
+    else:
+        call()

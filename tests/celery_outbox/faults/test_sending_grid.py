@@ -10,6 +10,7 @@ from itertools import product
 
 import pytest
 
+from coordination.celery_outbox.signals import task_cancelled
 from coordination.celery_outbox.tables import CeleryMessage
 from tests.support.celery_outbox.in_process import effects, sweep
 from tests.support.celery_outbox.sender import TASK, WAYS, Sender
@@ -95,7 +96,8 @@ CASES = [
 
 @pytest.mark.sample(10)
 @pytest.mark.parametrize("cell", CASES)
-def test_tasks_follow_the_callers_transaction(cell, contexts, default_level, tmp_path):
+def test_tasks_follow_the_callers_transaction(cell, contexts, default_level, tmp_path, request):
+    request.addfinalizer(lambda: task_cancelled.disconnect(dispatch_uid=TASK))
     context = cell.context
     level = cell.level.replace("_", " ")
     default_level.set(level)
@@ -122,6 +124,9 @@ def test_tasks_follow_the_callers_transaction(cell, contexts, default_level, tmp
         sweep()
     until(lambda: states_of(program) == ["sent"] * len(expected), within_s=BEFORE_EXPIRY_S)
     assert sorted(program.waiting()) == sorted(expected)
+    whens = ["undone"] if is_committed else ["undone", "kept"]
+    cancelled = {f"{when} {way}" for when in whens for way in (*WAYS, "successor")}
+    until(lambda: set(program.notes("cancelled")) == cancelled)
 
 
 def states_of(program):

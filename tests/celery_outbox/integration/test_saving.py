@@ -102,7 +102,8 @@ def test_plain_commit_and_rollback_read_no_row(shop, monkeypatch):
     statements, original = [], PortableSql.rows
 
     def rows(self, text, **params):
-        statements.append(text.split()[0])
+        if "FROM concord_celery_message" in text and "{among}" in text:
+            statements.append(text)
         return original(self, text, **params)
 
     monkeypatch.setattr(PortableSql, "rows", rows)
@@ -115,7 +116,7 @@ def test_plain_commit_and_rollback_read_no_row(shop, monkeypatch):
             send(shop, "inner")
 
     shop.wait_for(*["outer"] * 3, *["inner"] * 3)
-    assert "SELECT" not in statements
+    assert statements == []
 
 
 @pytest.mark.parametrize("is_first", [False, True])

@@ -23,6 +23,7 @@ from django.db.models.functions import Now
 from django.test import override_settings
 
 from coordination import once
+from coordination.celery_outbox.signals import task_cancelled
 from tests.support.transactions import broker
 from tests.support.waiting import until
 
@@ -80,6 +81,8 @@ def sweep():
 
 
 def send_and_claim():
+    cancelled = []
+    task_cancelled.connect(lambda args, **_: cancelled.extend(args), weak=False)
     with suppress(ZeroDivisionError), transaction.atomic():
         plain.delay("undone")
         raise ZeroDivisionError
@@ -89,6 +92,7 @@ def send_and_claim():
         transaction.savepoint_rollback(savepoint)
         plain.apply_async(["committed"], task_id="committed")
         assert not broker.messages(settings.CELERY_TASK_DEFAULT_QUEUE)
+    assert cancelled == ["undone", "undone by a savepoint"], cancelled
     for name in ("first", "duplicate"):
         credit.apply_async([name], task_id="once")
     with read_only_transaction():

@@ -6,6 +6,7 @@ from asgiref.sync import sync_to_async
 from celery import chain, current_app, group, signature
 
 from coordination.celery_outbox import celery_hooks
+from coordination.celery_outbox.signals import task_cancelled
 from tests.support.celery_outbox.in_process import write
 from tests.support.contexts.programs import Program
 from tests.support.contexts.rollbacks import SAVEPOINTS, PlannedRollback
@@ -41,9 +42,14 @@ class Sender(Program):
 
     def _begin(self):
         celery_hooks.adopt(current_app._get_current_object())  # which began without the setting
+        task_cancelled.disconnect(dispatch_uid=TASK)
+        task_cancelled.connect(self._note_cancelled, weak=False, dispatch_uid=TASK)
         self.note("level", execute("default", "SHOW transaction_isolation")[0][0])
         with SAVEPOINTS[self.savepoint]():
             self._send("undone")
+
+    def _note_cancelled(self, args, **_):
+        self.note("cancelled", args[0])
 
     def _end(self):
         write("sender")

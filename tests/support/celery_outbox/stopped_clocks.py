@@ -14,7 +14,7 @@ from coordination.celery_outbox import portable_sql, queue_workers
 from coordination.celery_outbox.once import retention, running
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
-from coordination.celery_outbox.sending import autocommit, new_rows, publishing
+from coordination.celery_outbox.sending import autocommit, new_rows, publishing, row_buffer
 from coordination.celery_outbox.sweeper import due_rows, job, saved_rows, surroundings
 from coordination.celery_outbox.tables import CeleryMessage
 from tests.support.celery_outbox.in_process import LocalApp
@@ -38,6 +38,7 @@ class Clocks:
         self.now_s = float(int(time.monotonic()) + 1_000_000)
         for module in (publishing, autocommit, new_rows, due_rows, saved_rows, running, retention):
             patch.setattr(module, "clock", self)
+        patch.setattr(row_buffer, "ROWS_MAX", 1)  # `delay` changes each row's times at once
         self.now_us = int(PortableSql("default").value("SELECT {now}"))
         self.advance_database(0)
 

@@ -23,7 +23,7 @@ from coordination.celery_outbox.tables import CeleryMessage
 from tests.support.celery_outbox.in_process import as_in_production, effects, shop, states, write
 from tests.support.contexts.rollbacks import SAVEPOINTS, PlannedRollback
 from tests.support.databases import replaced_database
-from tests.support.transactions.ledger import execute, move
+from tests.support.transactions.ledger import amount, execute, move
 
 with warnings.catch_warnings(action="ignore"):  # its docstrings have invalid escape sequences
     from celery_once import QueueOnce
@@ -282,6 +282,22 @@ def test_failing_receiver_leaves_the_transaction_usable(shop, connect):
 
     assert effects() == ["caller", "recorded"]
     shop.wait_for("fail")
+
+
+@pytest.mark.parametrize("savepoint", SAVEPOINTS)
+def test_receiver_runs_after_every_database_has_rolled_back(
+    shop, connect, settings, ledgers, savepoint
+):
+    settings.COORDINATION = settings.COORDINATION | {"ATOMIC_DATABASES": ["default", "bank_a"]}
+    connect(lambda **_: move("bank_a", 1, -10))
+
+    with transaction.atomic():
+        move("default", 1, 5)
+        move("bank_a", 1, -5)
+        with SAVEPOINTS[savepoint]():
+            shop.echo.delay("recorded")
+
+    assert amount("bank_a") == 85
 
 
 def test_receiver_leaves_a_manual_transaction_as_it_was(shop, connect):

@@ -5,6 +5,8 @@ from typing import Any, Final
 
 from kombu.utils.url import parse_url
 
+from coordination.runtime import testmode
+
 _LOOPBACK: Final = ("", "localhost", "127.0.0.1", "::1")
 _NAMESPACES: Final = ("global_keyprefix", "queue_name_prefix", "region")
 """The transport options that separate two sets of queues on one server."""
@@ -12,11 +14,25 @@ _NAMESPACES: Final = ("global_keyprefix", "queue_name_prefix", "region")
 _addresses: Final[dict[tuple[str, ...], str]] = {}
 
 
+def settings_key(app: Any, *, reading: bool = False) -> tuple[str, ...]:
+    """Return the settings that choose an app's broker, as a key.
+
+    Reading them from Celery costs as much as a publish. Outside tests, they are therefore read
+    again only after `app.conf` was changed. Celery's own pool never reads them again.
+    """
+    conf = app.conf
+    cached = vars(conf).setdefault("_concord_settings_keys", {})
+    changes, key = cached.get(reading, (None, ()))
+    if changes is None or changes != conf.changes or testmode.active():
+        url = conf.broker_read_url if reading else conf.broker_write_url
+        key = tuple(map(repr, (reading, url, conf.broker_transport, conf.broker_transport_options)))
+        cached[reading] = (dict(app.conf.changes), key)
+    return key
+
+
 def of_app(app: Any) -> str:
     """Return the address of the broker to which an app publishes. Does no I/O."""
-    conf = app.conf
-    settings = conf.broker_write_url, conf.broker_transport, conf.broker_transport_options
-    key = tuple(map(repr, settings))
+    key = settings_key(app)
     if key not in _addresses:
         _addresses[key] = of_connection(app.connection_for_write())
     return _addresses[key]

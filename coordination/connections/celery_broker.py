@@ -17,6 +17,7 @@ from amqp.exceptions import ChannelError, MessageNacked
 from kombu import Producer, compression, serialization
 
 from coordination import runtime
+from coordination.connections import celery_addresses
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
 from coordination.runtime import clock, deadlines
 
@@ -305,9 +306,16 @@ class _Session:
 
     def _declare(self, message: Publication) -> bool:
         """Declare what a message needs. Return whether the connection had not declared it all."""
-        entities = message.options.get("declare") or ()
-        were_new = [self._producer.maybe_declare(entity) for entity in entities]
-        return any(were_new)
+        declared = self.connection.declared_entities
+        # kombu makes the same test, but only after copying the entity, which is slow.
+        new = [
+            entity
+            for entity in message.options.get("declare") or ()
+            if not (entity.can_cache_declaration and hash(entity) in declared)
+        ]
+        for entity in new:
+            self._producer.maybe_declare(entity)
+        return bool(new)
 
     def _send(self, message: Publication) -> None:
         own = {"declare": None, "retry": False, "timeout": None, "confirm_timeout": None}
@@ -489,12 +497,10 @@ _brokers: dict[tuple[str, ...], Broker] = {}
 
 def broker_of(app: Any, *, reading: bool = False) -> Broker:
     """Return this process's pool for a Celery app's broker: for publishing, or for `reading`."""
-    conf = app.conf
-    url = conf.broker_read_url if reading else conf.broker_write_url
-    key = tuple(map(repr, (reading, url, conf.broker_transport, conf.broker_transport_options)))
+    key = celery_addresses.settings_key(app, reading=reading)
     if key not in _brokers:
         template = app.connection_for_read() if reading else app.connection_for_write()
-        _brokers.setdefault(key, Broker(template, idle_max=conf.broker_pool_limit or 0))
+        _brokers.setdefault(key, Broker(template, idle_max=app.conf.broker_pool_limit or 0))
     return _brokers[key]
 
 

@@ -83,12 +83,10 @@ class NewMessages:
     def save_many_in_transaction(self, connection: Any, tasks: Sequence[OutgoingTask]) -> None:
         """Insert rows with one statement, in a PostgreSQL transaction that is known to write."""
         now = clock.monotonic()
-        # Celery's settings are slow to read.
-        brokers = {app: celery_addresses.of_app(app) for app in {task.app for task in tasks}}
         records = []
         for position, task in enumerate(tasks):
             task.leased_at = now
-            columns = _columns(task, lease_us=LEASE_US, broker=brokers[task.app])
+            columns = _columns(task, lease_us=LEASE_US)
             payload = b64encode(columns["payload"]).decode()
             records.append(columns | {"position": position, "payload": payload})
         sql, _ = self._sql.render(_SAVE_MANY_IN_POSTGRESQL, {})
@@ -119,7 +117,7 @@ class NewMessages:
         self._sql.change(_DELETE, among=ids)
 
 
-def _columns(task: OutgoingTask, *, lease_us: int, broker: str = "") -> dict[str, Any]:
+def _columns(task: OutgoingTask, *, lease_us: int) -> dict[str, Any]:
     message = task.message
     return {
         "id": task.id,
@@ -128,7 +126,7 @@ def _columns(task: OutgoingTask, *, lease_us: int, broker: str = "") -> dict[str
         "retries": task.retries,
         "queue": task.queue[:255],  # a plain str, even for the member of an enum
         "priority": message.priority,
-        "broker": broker or celery_addresses.of_app(task.app),
+        "broker": celery_addresses.of_app(task.app),
         "payload": payloads.to_payload(message, task.id),
         "eta_us": message.eta_us(task.app),
         "expires_us": message.expires_us(task.app),

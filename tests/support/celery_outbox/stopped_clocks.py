@@ -15,7 +15,7 @@ from coordination.celery_outbox import portable_sql, queue_workers
 from coordination.celery_outbox.once import retention, running
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
-from coordination.celery_outbox.sending import new_rows, publishing
+from coordination.celery_outbox.sending import autocommit, new_rows, publishing, row_buffer
 from coordination.celery_outbox.sweeper import (
     broker_records,
     due_rows,
@@ -46,8 +46,10 @@ class Clocks:
         self._patch = patch
         # Far ahead, so that no deadline that the outbox derives from it can pass.
         self.now_s = float(int(time.monotonic()) + 1_000_000)
-        for module in (publishing, new_rows, due_rows, due_times, saved_rows, running, retention):
+        senders = (publishing, autocommit, new_rows)
+        for module in (*senders, due_rows, due_times, saved_rows, running, retention):
             patch.setattr(module, "clock", self)
+        patch.setattr(row_buffer, "ROWS_MAX", 1)  # `delay` changes each row's times at once
         self.now_us = int(PortableSql("default").value("SELECT {now}"))
         self.advance_database(0)
 

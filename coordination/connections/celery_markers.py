@@ -20,6 +20,11 @@ class BrokerMarker:
     """How many keys it has evicted under a policy that can take a queue. None if it hides that."""
 
 
+def name_for(node: str) -> str:
+    """Return the name of the queue that holds a service's marker."""
+    return f"concord.{node}.marker"
+
+
 def inspect(connection: Any, *, name: str) -> BrokerMarker | None:
     """Look for the marker on a kombu connection. Return None if this broker cannot have one."""
     if (count := declare(connection, name)) is None:

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-import kombu
 from kombu import Queue
 from kombu.transport.base import to_rabbitmq_queue_arguments
 
@@ -14,7 +13,6 @@ from coordination.connections.celery_bindings import Binding, Destination, Obsta
 
 _LIMITS: Final = ("expires", "message_ttl", "max_length", "max_length_bytes")
 """The attributes of a queue that kombu turns into arguments."""
-_REDIS_QUEUES_EXPIRE: Final = kombu.VERSION >= (5, 7)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +42,31 @@ def destination(app: Any, exchange: str, key: str, declared: Iterable[Any] = ())
     if is_declared or any((each.exchange, each.key) == (exchange, key) for each in bindings):
         return found
     return Destination(obstacle=Obstacle.NO_QUEUE)
+
+
+def obstacle_of(app: Any, route: Mapping[str, Any]) -> Obstacle | None:
+    """Return why a message with these options from Celery's router would not be followed."""
+    if app.conf.task_protocol == 1:
+        return Obstacle.PROTOCOL_1
+    queue, exchange, key = route.get("queue"), route.get("exchange"), route.get("routing_key")
+    if queue is None and exchange is None:
+        queue = app.amqp.default_queue
+    # These are the defaults of Celery's `send_task_message()`.
+    kind = route.get("exchange_type") or getattr(getattr(queue, "exchange", None), "type", "direct")
+    if kind == "direct" and not (exchange and key):
+        return None
+    if exchange is None and queue is not None:
+        exchange, key = queue.exchange, key or queue.routing_key
+    return destination(app, getattr(exchange, "name", exchange) or "", key or "", [queue]).obstacle
+
+
+def obstacle_of_delay(app: Any, queue: Any) -> Obstacle | None:
+    """Return why a countdown would not be followed to a queue, if the broker does the waiting."""
+    is_native = any(each.is_for_delays for each in _topology(app).bindings)
+    if not is_native or queue.exchange is None or queue.exchange.type == "direct":
+        return None
+    key = celery_bindings.with_delay(1, queue.routing_key)
+    return destination(app, celery_bindings.FIRST_DELAY_EXCHANGE, key).obstacle
 
 
 def queues_reached(app: Any, exchange: str, key: str) -> set[str]:
@@ -84,28 +107,21 @@ def message_ttl_ms(app: Any, queue_name: str, declared: Iterable[Any] = ()) -> i
 
 
 def drops_messages(app: Any, queue_name: str) -> bool:
-    """Return whether the app tells the broker to drop or dead-letter some of a queue's messages."""
-    if (queue := find_queue(app, queue_name)) is None:
+    """Return whether the app tells RabbitMQ to drop or dead-letter some of a queue's messages."""
+    if (queue := find_queue(app, queue_name)) is None or not is_rabbitmq(app):
         return False
     arguments = _arguments(queue)
-    if not is_rabbitmq(app):
-        return _REDIS_QUEUES_EXPIRE and _driver(app) == "redis" and "x-expires" in arguments
     has_length = not arguments.keys().isdisjoint(("x-max-length", "x-max-length-bytes"))
     return (
         not arguments.keys().isdisjoint(("x-message-ttl", "x-expires", "x-dead-letter-exchange"))
         or (has_length and arguments.get("x-overflow") != "reject-publish")
         or arguments.get("x-delivery-limit", -1) != -1  # which turns the limit off
-        or bool(queue.auto_delete)
     )
 
 
 def is_rabbitmq(app: Any) -> bool:
     """Return whether the broker does the routing. For other brokers, kombu emulates it."""
-    return _driver(app) == "amqp"
-
-
-def _driver(app: Any) -> str:
-    return str(app.producer_pool.connections.connection.get_transport_cls().driver_type)
+    return bool(app.producer_pool.connections.connection.get_transport_cls().driver_type == "amqp")
 
 
 def _arguments(queue: Any) -> Mapping[str, Any]:

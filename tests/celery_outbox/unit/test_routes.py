@@ -2,7 +2,6 @@
 
 from itertools import product
 
-import kombu
 import pytest
 from celery import Celery
 from kombu import Exchange, Queue, binding
@@ -185,7 +184,7 @@ def test_declared_ttl_counts_from_the_entry_into_the_queue(url, options, after_s
         ({"queue_arguments": {"x-delivery-limit": 3}}, True),
         ({"queue_arguments": {"x-delivery-limit": -1}}, False),
         ({"queue_arguments": {"x-dead-letter-exchange": ""}}, True),
-        ({"auto_delete": True}, True),
+        ({"expires": 9}, True),
     ],
 )
 def test_limits_that_drop_messages(options, drops):
@@ -193,10 +192,8 @@ def test_limits_that_drop_messages(options, drops):
     assert not celery_routes.drops_messages(create_app(REDIS, Queue("q", **options)), "q")
 
 
-def test_expiring_queue_drops_messages_also_on_redis_since_kombu_5_7():
-    on_rabbitmq, on_redis = (create_app(url, Queue("q", expires=9)) for url in (RABBITMQ, REDIS))
+def test_unknown_queue_has_no_limit_and_is_not_created():
+    app = create_app(RABBITMQ, Queue("q", expires=9))
 
-    assert celery_routes.drops_messages(on_rabbitmq, "q")
-    assert celery_routes.drops_messages(on_redis, "q") is (kombu.VERSION >= (5, 7))
-    assert not celery_routes.drops_messages(on_rabbitmq, "unknown")
-    assert "unknown" not in on_rabbitmq.amqp.queues
+    assert not celery_routes.drops_messages(app, "unknown")
+    assert "unknown" not in app.amqp.queues

@@ -25,7 +25,7 @@ once = getattr(coordination, "once", lambda function: function)
 app = Celery("site")
 app.config_from_object("django.conf:settings", namespace="CELERY")
 app.conf.task_routes = {"routed": {"queue": f"{settings.QUEUE}.routed"}}
-app.conf.task_queues = [
+app.conf.task_queues = getattr(settings, "QUEUES", None) or [
     Queue(settings.QUEUE, routing_key=settings.QUEUE),
     Queue("ranked", routing_key="ranked", max_priority=9),
     Queue("direct", Exchange("named"), routing_key="key"),

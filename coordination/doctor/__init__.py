@@ -21,6 +21,8 @@ class ProbeFinding(StrEnum):
     """The background process is not running."""
     UNKNOWN = "unknown"
     """The server cannot tell whether the background process is running."""
+    NOTE = "note"
+    """Not about a process: a limit of the site's setup, which is no problem."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

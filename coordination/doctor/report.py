@@ -18,6 +18,7 @@ _FINDING_LABELS: Final = {
     ProbeFinding.PRESENT: "good",
     ProbeFinding.MISSING: "warn",
     ProbeFinding.UNKNOWN: "?   ",
+    ProbeFinding.NOTE: "note",
 }
 _STATUS_LABELS: Final = {
     HealthStatus.OK: "note",
@@ -52,7 +53,7 @@ def as_text(findings: DoctorFindings) -> str:
     width = max(map(len, names), default=0)
     lines = [
         f"{_FINDING_LABELS[probe.finding] if probe.answered else 'BAD '}  {name:<{width}}  "
-        f"{probe.detail}"
+        + probe.detail.replace("\n", f"\n{_INDENT}")
         for name, probe in zip(names, findings.probes, strict=True)
     ]
     for message in findings.messages:
@@ -144,6 +145,6 @@ def _summary(findings: DoctorFindings) -> str:
         return f"Health is {status}: see the lines marked {_STATUS_LABELS[status]}."
     if findings.messages:
         return "No errors, but there are warnings."
-    if any(probe.finding is not ProbeFinding.PRESENT for probe in findings.probes):
+    if {probe.finding for probe in findings.probes} & {ProbeFinding.MISSING, ProbeFinding.UNKNOWN}:
         return "No errors, but not every background process is known to be running."
     return "No problems found."

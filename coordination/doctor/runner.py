@@ -31,15 +31,18 @@ def probe_all(*, deadline_ms: int) -> list[Probe]:
 
     The results are in that order. A server that has not responded by the deadline is reported as
     unreachable. One more result follows for each store that other nodes use, or whose queues
-    ignore a setting, and one for outdated processes.
+    ignore a setting, one for outdated processes, and notes on the limits of the Celery outbox.
     """
     # System checks must not load the stores.
-    from coordination.doctor import outdated_processes, queue_options
+    from coordination.doctor import celery_outbox, outdated_processes, queue_options
 
     optional: dict[str, ProbeFunction] = {outdated_processes.NAME: outdated_processes.probe}
     for alias in conf.current().stores:
         optional[f"nodes {alias}"] = _bind(neighbours.probe, alias)
         optional[f"queues {alias}"] = _bind(queue_options.probe, alias)
+    if conf.current().celery_outbox and (app := broker.celery_app()) is not None:
+        optional[celery_outbox.ROUTES] = _bind(celery_outbox.probe_routes, app)
+        optional[celery_outbox.EVIDENCE] = _bind(celery_outbox.probe_evidence, app)
     probes = run_probes(_configured_probes() | optional, deadline_ms=deadline_ms)
     # A store's own probe reports its failure.
     return [

@@ -36,7 +36,7 @@ PRIVATE = {
         "celery.app.amqp:Queues": "create_missing= self.aliases",
         "celery.app.base:Celery": "_pool _fixups builtin_fixups producer_or_acquire",
         "celery.app.routes:Router": "create_missing= lookup_route route",
-        "celery.app.task:Task": "__trace__",
+        "celery.app.task:Task": "__trace__ _get_exec_options",
         "celery.beat:Scheduler": "self._heap",
         "celery.fixups.django:DjangoWorkerFixup": "close_cache on_task_postrun on_task_prerun",
         "celery.local:Proxy": "_get_current_object",

@@ -1,0 +1,117 @@
+"""Name the routes and brokers on which the Celery outbox gives less. None of them is a problem."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any, Final
+
+from coordination import conf
+from coordination.connections.celery_bindings import Obstacle
+from coordination.doctor import Probe, ProbeFinding
+from coordination.doctor.broker import CONNECT_S
+
+ROUTES: Final = "celery routes"
+EVIDENCE: Final = "broker evidence"
+NAMES_MAX: Final = 5
+
+_OBSTACLES: Final = {
+    Obstacle.NO_QUEUE: "no queue that the app declares is certain to get them",
+    Obstacle.SEVERAL_QUEUES: "the app's bindings lead to several queues",
+    Obstacle.EXCHANGE_TYPE: "the exchange is neither direct nor topic",
+    Obstacle.PROTOCOL_1: "task_protocol is 1",
+}
+_UNFOLLOWED: Final = (
+    "These tasks commit with their transaction, and then end as handed_over. If the broker or a "
+    "worker loses one, it is neither sent again nor shown as lost."
+)
+_WITHOUT_EVIDENCE: Final = (
+    "Up to 100 messages that vanish from a queue are therefore sent again once, which also undoes "
+    "a small purge behind Celery's back. More are held for an operator."
+)
+
+
+def probe_routes(app: Any) -> Probe:
+    """List the routes that the outbox does not follow. The detail is empty if there is none."""
+    # Only a site with the outbox pays for these.
+    from coordination.workers.celery_worker import import_tasks
+
+    with suppress(Exception):  # a module may need what only the workers' machines have
+        import_tasks()
+    tasks: dict[tuple[str, Obstacle], list[str]] = defaultdict(list)
+    for name, route in _routes(app):
+        for key in _obstacles(app, route):
+            tasks[key] += [name] if name else []
+    lines = [
+        f"Messages {where}{_task_list(names)}: {_OBSTACLES[obstacle]}."
+        for (where, obstacle), names in tasks.items()
+    ]
+    heading = "the Celery outbox does not follow these routes"
+    return _note(ROUTES, [heading, *lines, _UNFOLLOWED] if lines else [])
+
+
+def probe_evidence(app: Any) -> Probe:
+    """Say why a loss of the broker's data would not show. The detail is empty if it would."""
+    from coordination.connections import celery_markers
+    from coordination.connections.celery_broker import Broker
+
+    name = celery_markers.name_for(conf.current().node)
+    template = app.connection_for_write()
+    with closing(Broker(template)) as broker:
+        marker = broker.read(partial(celery_markers.inspect, name=name), timeout_s=CONNECT_S)
+    if marker is not None and marker.evictions is not None:
+        return _note(EVIDENCE, [])
+    if marker is not None:
+        cause = "Redis refuses INFO, or leaves out maxmemory_policy."
+    elif template.transport.driver_type == "amqp":
+        cause = f"RabbitMQ's user may not create the queue {name}."
+    else:
+        cause = "Only Redis and RabbitMQ can hold Concord's marker."
+    return _note(
+        EVIDENCE, ["the broker can lose messages without a sign", cause, _WITHOUT_EVIDENCE]
+    )
+
+
+def _routes(app: Any) -> Iterator[tuple[str, Mapping[str, Any]]]:
+    """Yield each covered task's name and route, and then each queue, which a call may name."""
+    from coordination.celery_outbox.sending.interception import covers
+
+    routed = app.conf.task_routes if isinstance(app.conf.task_routes, Mapping) else {}
+    for name in sorted({*app.tasks, *(name for name in routed if isinstance(name, str))}):
+        if covers(name) and not name.startswith("celery."):
+            task = app.tasks.get(name)
+            options = dict(task._get_exec_options()) if task else {}
+            try:
+                route = app.amqp.router.route(options, name, (), {}, task)
+            except Exception:  # noqa: BLE001, S112 - a project's router may need the call's arguments
+                continue
+            yield name, route
+    for queue in list(app.amqp.queues.values()):
+        yield "", {"queue": queue}
+
+
+def _obstacles(app: Any, route: Mapping[str, Any]) -> Iterator[tuple[str, Obstacle]]:
+    """Yield a description of the route and its obstacle, if it has one."""
+    from coordination.connections import celery_routes
+
+    queue = route.get("queue")
+    if obstacle := celery_routes.obstacle_of(app, route):
+        yield "on every route" if obstacle is Obstacle.PROTOCOL_1 else _describe(route), obstacle
+    elif queue is not None and (obstacle := celery_routes.obstacle_of_delay(app, queue)):
+        yield f"with a countdown for the queue {queue.name!r}", obstacle
+
+
+def _describe(route: Mapping[str, Any]) -> str:
+    queue = route.get("queue")
+    exchange = route.get("exchange") or getattr(queue, "exchange", "")
+    key = route.get("routing_key") or getattr(queue, "routing_key", "")
+    return f"to the exchange {getattr(exchange, 'name', exchange)!r} with the key {key!r}"
+
+
+def _task_list(names: list[str]) -> str:
+    more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
+    return f" ({', '.join(names[:NAMES_MAX])}{more})" if names else ""
+
+
+def _note(name: str, lines: list[str]) -> Probe:
+    return Probe(name=name, answered=True, detail="\n".join(lines), finding=ProbeFinding.NOTE)

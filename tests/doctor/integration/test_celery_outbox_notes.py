@@ -1,0 +1,121 @@
+"""The doctor's notes on the routes and brokers on which the Celery outbox gives less."""
+
+import json
+import secrets
+
+import pytest
+from celery import Celery
+from kombu import Exchange, Queue
+from kombu.common import Broadcast
+
+from coordination.doctor import celery_outbox, report
+from tests.support.celery_outbox.site import celery_site
+from tests.support.connections.own_redis import OwnRedis
+from tests.support.connections.rabbitmq_node import Node
+
+TOPIC = Exchange("topics", "topic")
+
+
+@pytest.fixture(autouse=True)
+def _outbox(settings, monkeypatch):
+    settings.COORDINATION = settings.COORDINATION | {"CELERY_OUTBOX": ["!shop.excluded"]}
+    monkeypatch.delenv("CELERY_BROKER_URL", raising=False)
+    monkeypatch.setenv("CELERY_SKIP_CHECKS", "true")  # so that the doctor's own value is undone
+
+
+def create_app(url="amqp://unused.invalid", **configuration):
+    app = Celery("shop", broker=url, set_as_current=False)
+    app.conf.update(configuration)
+    return app
+
+
+def test_each_unfollowed_route_is_named_with_its_tasks():
+    app = create_app(
+        task_queues=[
+            Queue("celery"),
+            Queue("mail", TOPIC, "mail", queue_arguments={"x-queue-type": "quorum"}),
+            Queue("bulk", Exchange("other", "topic"), "bulk.mail"),
+            Queue("news", TOPIC, "news.*"),
+            Queue("sport", TOPIC, "*.sport"),
+            Broadcast("everyone", routing_key="all"),
+        ],
+        task_routes={
+            "shop.mail": {"queue": "mail"},
+            "shop.scores": {"queue": "news", "routing_key": "news.sport"},
+            "shop.excluded": {"queue": "news", "routing_key": "weather"},
+            "billing.*": {"exchange": "billing", "routing_key": "pay"},
+        },
+    )
+    app.task(name="shop.reload", queue="everyone", shared=False)(lambda: None)
+
+    probe = celery_outbox.probe_routes(app)
+
+    assert probe.detail.splitlines()[1:-1] == [
+        "Messages to the exchange 'billing' with the key 'pay' (billing.*): "
+        "no queue that the app declares is certain to get them.",
+        "Messages to the exchange 'everyone' with the key 'all' (shop.reload): "
+        "the exchange is neither direct nor topic.",
+        "Messages to the exchange 'topics' with the key 'news.sport' (shop.scores): "
+        "the app's bindings lead to several queues.",
+        "Messages with a countdown for the queue 'bulk': the app's bindings lead to several queues.",
+    ]
+    text = report.as_text(report.DoctorFindings([probe], [], None))
+    assert text.startswith("note  celery routes")
+    assert text.endswith("nor shown as lost.\nNo problems found.\n")
+
+
+def test_followed_routes_get_no_note_unless_the_protocol_is_1():
+    assert celery_outbox.probe_routes(create_app()).detail == ""
+    assert celery_outbox.probe_routes(create_app(task_default_exchange_type="topic")).detail == ""
+    assert "task_protocol is 1" in celery_outbox.probe_routes(create_app(task_protocol=1)).detail
+
+
+@pytest.mark.parametrize(
+    ("options", "is_hidden"),
+    [
+        (("--rename-command", "INFO", ""), True),
+        (("--user", "default", "on", "nopass", "~*", "+@all", "-info"), True),
+        (("--maxmemory-policy", "allkeys-lru"), False),
+        ((), False),
+    ],
+    ids=["renamed", "denied", "evicting", "default"],
+)
+def test_redis_without_info_is_named(tmp_path, options, is_hidden):
+    server = OwnRedis(tmp_path, *options)
+    try:
+        detail = celery_outbox.probe_evidence(create_app(server.url)).detail
+    finally:
+        server.kill()
+
+    assert "Redis refuses INFO" in detail if is_hidden else detail == ""
+
+
+def test_another_kind_of_broker_is_named():
+    assert "Only Redis and RabbitMQ" in celery_outbox.probe_evidence(create_app("memory://")).detail
+
+
+@pytest.mark.slow
+def test_rabbitmq_user_who_may_not_create_the_marker_is_named(servers, rabbitmq_url):
+    node, name = Node(servers, rabbitmq_url), secrets.token_hex(6)
+    app = create_app(f"{node.url.rpartition('/')[0]}/{name}")
+    node.control("add_vhost", name)
+    try:
+        node.control("set_permissions", "-p", name, "concord", "^celery", ".*", ".*")
+        assert "may not create the queue concord." in celery_outbox.probe_evidence(app).detail
+
+        node.control("set_permissions", "-p", name, "concord", ".*", ".*", ".*")
+        assert celery_outbox.probe_evidence(app).detail == ""
+    finally:
+        node.control("delete_vhost", name)
+
+
+@pytest.mark.slow
+def test_command_reports_a_note_and_succeeds(request):
+    with celery_site(request, "redis") as site:
+        doctor = site.start("doctor", "-m", "django", "concord", "doctor", "--json")
+
+        assert doctor.popen.wait(60) == 0, doctor.log()
+        servers = json.loads(doctor.log())["servers"]
+
+    (note,) = (each for each in servers if each["finding"] == "note")
+    assert "the exchange 'everyone'" in note["detail"]

@@ -1,17 +1,21 @@
-"""Sends a batch of Celery tasks, purges their queue in the broker, and watches them come back.
+"""Sends a batch of Celery tasks, makes the broker lose them, and watches them come back.
 
 Nothing here sends a task again. The sweeper in `concord run` does.
 """
 
 import time
 from dataclasses import dataclass
+from functools import partial
+from typing import Any
 
 from celery import current_app
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, InterfaceError, connections, transaction
 from django.utils.translation import gettext_lazy as _
 
+from coordination import conf
 from coordination.celery_outbox.core.states import ENDED
 from coordination.celery_outbox.row_changes import messages
+from coordination.connections import celery_markers
 from coordination.connections.celery_broker import TIMEOUT_S, broker_of
 from coordination.exceptions import CoordinationError
 from coordination.translatable import Text
@@ -19,19 +23,20 @@ from examples.bank.loyalty import award_point, read_points
 from examples.bank.seed_data import VISITOR_ACCOUNTS
 
 QUEUE = "loyalty"
-"""Only this drill uses the queue, so the purge removes no other task."""
+"""Only this drill uses the queue, so no other task is lost."""
 TASKS = 20
-"""Concord would hold more than 100 for an operator."""
 CUSTOMER = VISITOR_ACCOUNTS[0]
 WAIT_S = 120
+MARKER_WAIT_S = 15
 POLL_S = 0.25
 
 _NO_RETURN = _("The tasks have not come back. Check that concord run is running.")
+_NO_MARKER = _("The broker has no marker of Concord's. Check that concord run is running.")
 
 
 @dataclass(slots=True, kw_only=True)
 class EmptiedQueue:
-    """One purge. `run()` fills in the fields while other threads display them."""
+    """One loss. `run()` fills in the fields while other threads display them."""
 
     queue: str = QUEUE
     sent: int = 0
@@ -46,10 +51,13 @@ class EmptiedQueue:
     def run(self) -> None:
         """Lose the tasks, and wait until all have ended. A failure is stored in `error`."""
         try:
+            if not _wait_for_marker():
+                self.error = _NO_MARKER
+                return
             points_before = read_points(CUSTOMER)
             task_ids = _send_tasks()
             self.sent = len(task_ids)
-            self.removed = _purge()
+            self.removed = _lose_data()
             self._watch(task_ids, points_before)
         except (CoordinationError, DatabaseError, InterfaceError) as error:
             self.error = str(error)
@@ -58,13 +66,13 @@ class EmptiedQueue:
             self.is_over = True
 
     def _watch(self, task_ids: list[str], points_before: int) -> None:
-        purged_at = time.monotonic()
+        lost_at = time.monotonic()
         rows = messages(DEFAULT_DB_ALIAS).filter(task_id__in=task_ids)
         while self.elapsed_s < WAIT_S:
             have_ended = not rows.exclude(state__in=ENDED).exists()
             self.resent = rows.filter(sends__gt=1).count()
             self.points = read_points(CUSTOMER) - points_before
-            self.elapsed_s = time.monotonic() - purged_at
+            self.elapsed_s = time.monotonic() - lost_at
             if have_ended:
                 return
             time.sleep(POLL_S)
@@ -76,9 +84,28 @@ def _send_tasks() -> list[str]:
         return [award_point.apply_async((CUSTOMER,), queue=QUEUE).id for _number in range(TASKS)]
 
 
-def _purge() -> int:
-    """Empty the queue as `celery purge` does, and return the number of its messages."""
-    removed: int = broker_of(current_app).read(
-        lambda connection: connection.default_channel.queue_purge(QUEUE), timeout_s=TIMEOUT_S
-    )
-    return removed
+def _wait_for_marker() -> bool:
+    """Wait until the sweeper has planted its marker, without which no loss would show."""
+    inspect = partial(celery_markers.inspect, name=celery_markers.name_for(conf.current().node))
+    until = time.monotonic() + MARKER_WAIT_S
+    while time.monotonic() < until:
+        marker = broker_of(current_app).read(inspect, timeout_s=TIMEOUT_S)
+        if marker is None or marker.is_present:
+            return True
+        time.sleep(POLL_S)
+    return False
+
+
+def _lose_data() -> int:
+    """Delete the tasks and Concord's marker from the broker, and return the number of the tasks.
+
+    A flush or a lost disk takes both too, but also the data of everything else on that server.
+    Without the marker's loss, Concord would take this for a purge, and hold the tasks.
+    """
+
+    def delete(connection: Any) -> int:
+        removed = int(connection.default_channel.queue_purge(QUEUE))
+        connection.default_channel.queue_purge(celery_markers.name_for(conf.current().node))
+        return removed
+
+    return broker_of(current_app).read(delete, timeout_s=TIMEOUT_S)

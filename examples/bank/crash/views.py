@@ -69,7 +69,7 @@ def stuck_lock(request: HttpRequest) -> HttpResponse:
 @never_cache
 @require_http_methods(["GET", "POST"])
 def emptied_queue(request: HttpRequest) -> HttpResponse:
-    """Render the latest purge as a part of the card. A POST sends tasks and purges them first."""
+    """Render the latest loss as a part of the card. A POST sends tasks and loses them first."""
     if cause := _refusal(request, Action.RESEND_CELERY_TASK):
         return _error(cause, HTTPStatus.FORBIDDEN)
     if request.method == "POST":

@@ -14,6 +14,7 @@ from config.celery import app
 from coordination import lock
 from coordination.celery_outbox import celery_hooks
 from coordination.celery_outbox.row_changes import messages
+from coordination.celery_outbox.sweeper import surroundings
 from coordination.celery_outbox.sweeper.job import sweep_all
 from coordination.celery_outbox.tables import CeleryWorker
 from examples.bank.books import Books
@@ -26,6 +27,7 @@ from examples.bank.totals import settled_total, total
 from tests.support.connections.own_redis import own, own_redis
 from tests.support.examples.bank_worker import bank_worker
 from tests.support.locks.observers import observe
+from tests.support.transactions import broker
 from tests.support.transactions.block.writes import list_databases
 from tests.support.waiting import until
 
@@ -163,15 +165,16 @@ def test_stuck_lock_leads_to_the_admin_and_its_release_frees_the_next_job(admin_
 @pytest.mark.slow
 @pytest.mark.core
 @pytest.mark.guarantee(name="celery-outbox")
-def test_purged_tasks_come_back_and_each_adds_one_point(
+def test_lost_tasks_come_back_and_each_adds_one_point(
     admin_client, settings, monkeypatch, tmp_path
 ):
     settings.COORDINATION = settings.COORDINATION | {"CELERY_OUTBOX": True}
     celery_hooks.adopt(app)
     monkeypatch.setattr(emptied_queue, "TASKS", 3)
+    surroundings.watch()  # which plants the marker
     admin_client.post(QUEUE_URL)
     drill = views.queue_runner.latest
-    assert until(lambda: drill.removed or drill.error, "the purge") == 3
+    assert until(lambda: drill.removed or drill.error, "the loss") == 3
     assert "Waiting for Concord" in admin_client.post(QUEUE_URL).text
 
     def sweep_without_waiting_for_leases():
@@ -190,3 +193,14 @@ def test_purged_tasks_come_back_and_each_adds_one_point(
     assert "has 3 of 3 points" in text
     [link] = re.findall(r'href="([^"]+)"', text)
     assert "award_point" in admin_client.get(link).text
+
+
+def test_no_task_is_lost_before_the_sweeper_has_planted_its_marker(admin_client, monkeypatch):
+    broker.clear()
+    monkeypatch.setattr(emptied_queue, "MARKER_WAIT_S", 0.1)
+
+    admin_client.post(QUEUE_URL)
+
+    until(lambda: views.queue_runner.latest.is_over)
+    assert "The broker has no marker" in admin_client.get(QUEUE_URL).text
+    assert views.queue_runner.latest.sent == 0

@@ -66,7 +66,7 @@ def test_demo_shows_every_scene_and_stays_healthy(up, browser):
     admin.keyboard.press("Enter")
     expect(page.locator("#stuck-lock")).to_contain_text("rejected its stale", timeout=60_000)
 
-    page.get_by_role("button", name="Empty the broker's queue").click()
+    page.get_by_role("button", name="Make the broker lose data").click()
     expect(page.locator("#emptied-queue")).to_contain_text("has 20 of 20 points", timeout=90_000)
 
     expect(page.locator("h1")).to_have_attribute("data-health", "ok")

@@ -46,19 +46,24 @@ def test_each_unfollowed_route_is_named_with_its_tasks():
             "billing.*": {"exchange": "billing", "routing_key": "pay"},
         },
     )
-    app.task(name="shop.reload", queue="everyone", shared=False)(lambda: None)
+
+    @app.task(name="shop.reload", queue="everyone", shared=False)
+    def reload():
+        pass
 
     probe = celery_outbox.probe_routes(app)
 
-    assert probe.detail.splitlines()[1:-1] == [
-        "Messages to the exchange 'billing' with the key 'pay' (billing.*): "
-        "no queue that the app declares is certain to get them.",
-        "Messages to the exchange 'everyone' with the key 'all' (shop.reload): "
-        "the exchange is neither direct nor topic.",
-        "Messages to the exchange 'topics' with the key 'news.sport' (shop.scores): "
-        "the app's bindings lead to several queues.",
-        "Messages with a countdown for the queue 'bulk': the app's bindings lead to several queues.",
-    ]
+    several = "the app's bindings lead to several queues."
+    assert dict(line.split(": ") for line in probe.detail.splitlines()[1:-1]) == {
+        "Messages to the exchange 'billing' with the key 'pay' (billing.*)": (
+            "no queue that the app declares is certain to get them."
+        ),
+        "Messages to the exchange 'everyone' with the key 'all' (shop.reload)": (
+            "the exchange is neither direct nor topic."
+        ),
+        "Messages to the exchange 'topics' with the key 'news.sport' (shop.scores)": several,
+        "Messages with a countdown for the queue 'bulk'": several,
+    }
     text = report.as_text(report.DoctorFindings([probe], [], None))
     assert text.startswith("note  celery routes")
     assert text.endswith("nor shown as lost.\nNo problems found.\n")

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from tests.support.celery_outbox.comparison.runs import run_both
-from tests.support.celery_outbox.comparison.sites import QUICK, SITES
+from tests.support.celery_outbox.comparison.sites import QUICK, ROUTED_SITES, SITES, UNTRACED
 
 SIGNALS = {
     *("before_task_publish", "after_task_publish", "task_received", "task_prerun"),
@@ -27,17 +27,20 @@ def differences(plain, outbox):
 
 
 def assert_same_as_plain_celery(request, site):
-    plain, outbox, rows = run_both(request, site)
+    plain, outbox, states = run_both(request, site)
 
     # Two runs that did nothing would also be equal.
     assert plain.outcomes == plain.expected
-    assert {event.split()[0] for events in plain.events.values() for event in events} >= SIGNALS
+    seen = {event.split()[0] for events in plain.events.values() for event in events}
+    assert seen >= SIGNALS or not site.has_workload
 
     assert outbox.outcomes == plain.outcomes
     found = differences(plain.events, outbox.events)
     found += [f"health: {problem}" for problem in outbox.problems]
     assert not found, "\n".join(found)
-    assert rows == plain.messages, "Each message should have gone through the outbox."
+    assert len(states) == plain.messages, "Each message should have gone through the outbox."
+    assert not {"held", "lost"} & set(states)
+    assert "handed_over" not in states or site is UNTRACED, "Each message should be followed."
 
 
 @pytest.mark.core
@@ -49,3 +52,12 @@ def test_short_workload_is_the_same_as_with_plain_celery(request):
 @pytest.mark.parametrize("site", SITES, ids=lambda site: site.name)
 def test_site_is_the_same_as_with_plain_celery(request, site):
     assert_same_as_plain_celery(request, site)
+
+
+@pytest.mark.parametrize("site", ROUTED_SITES, ids=lambda site: site.name)
+def test_routed_site_is_the_same_as_with_plain_celery(request, site):
+    assert_same_as_plain_celery(request, site)
+
+
+def test_untraced_messages_are_the_same_as_with_plain_celery(request):
+    assert_same_as_plain_celery(request, UNTRACED)

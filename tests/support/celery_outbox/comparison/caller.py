@@ -119,8 +119,10 @@ def describe(outcomes):
 
 def main():
     django.setup()
+    if not SITE.has_workload:
+        STEPS.clear()
     for addon in SITE.addons:
-        import_module(addon.module)
+        import_module(addon.path)
     assert SITE.left_out.keys() <= STEPS.keys(), "`left_out` names a step that does not exist."
     health = HealthWatch() if HAS_CONCORD else None
     if health:
@@ -140,7 +142,9 @@ def main():
         "expected": describe(expected),
         "outcomes": describe(read_outcomes()),
         "events": Journal().events(),
-        "messages": len(Journal().keys_of("after_task_publish")),
+        "messages": sum(
+            not key.startswith("awaited") for key in Journal().keys_of("after_task_publish")
+        ),
         "problems": health.finish() if health else [],
     }
     Path("report").write_text(json.dumps(report))

@@ -13,6 +13,12 @@ from tests.support.waiting import until
 PACKAGE = "tests.support.celery_outbox.comparison"
 #: The caller's own waits end sooner, and say what is missing.
 WORKLOAD_S = 480
+_WORKER = (
+    *("-m", "celery", "--app", f"{PACKAGE}.tasks", "worker", "--loglevel=INFO"),
+    *("--without-mingle", "--without-gossip"),
+)
+# A task that its own transaction waits for has no row.
+_ROWS = "SELECT state FROM concord_celery_message WHERE task <> 'awaited'"
 _UNFINISHED = """
 SELECT task, state, sends FROM concord_celery_message WHERE state IN ('saved', 'sent', 'running')"""
 
@@ -31,25 +37,22 @@ class Run(CelerySite):
     """One half of a comparison, with its own database, broker and result backend."""
 
     def start_processes(self, site, *, has_concord):
-        apps = [app for addon in site.addons for app in addon.apps]
-        settings = {
-            "outbox": has_concord,
-            "COMPARED_SITE": site.name,
-            "INSTALLED_APPS": [*(["coordination"] * has_concord), *apps, f"{PACKAGE}.tasks"],
-            "SILENCED_SYSTEM_CHECKS": [] if site.has_observer else ["concord.W145"],
-            **site.settings,
-        }
+        settings = _settings(site, has_concord=has_concord)
+        queues = ["celery", *(name for addon in site.addons for name in addon.consumed)]
         if has_concord:
             command = "run" if site.has_observer else "sweep"
             self.start("concord", "-m", "django", "concord", command, **settings)
         self._worker = self.start(
             "worker",
-            *("-m", "celery", "--app", f"{PACKAGE}.tasks", "worker", "--loglevel=INFO"),
-            *("--hostname=worker@compared", "--queues=celery", f"--pool={site.pool}"),
+            *(*_WORKER, "--hostname=worker@compared", f"--pool={site.pool}"),
+            *([f"--queues={','.join(queues)}"] if site.has_workload else []),
             *(f"--concurrency={1 if site.pool == 'solo' else 3}", "--prefetch-multiplier=2"),
-            *("--without-mingle", "--without-gossip", *site.worker_options),
+            *site.worker_options,
             **settings | site.worker_settings,
         )
+        for queue in filter(None, (addon.foreign_queue for addon in site.addons)):
+            options = f"--hostname={queue}@foreign", f"--queues={queue}", "--pool=solo"
+            self.start("foreign", *_WORKER, *options, **_settings(site, has_concord=False))
         self._caller = self.start("caller", "-m", f"{PACKAGE}.caller", **settings)
 
     def has_sent_workload(self):
@@ -80,15 +83,15 @@ class Run(CelerySite):
 class Comparison(NamedTuple):
     plain: Report
     outbox: Report
-    rows: int
-    """How many messages the outbox has saved."""
+    states: list
+    """The state of each message that the outbox has saved."""
 
 
 def run_both(request, site):
     """Run the workload on a `ComparedSite`."""
-    for addon in site.addons:
-        if find_spec(addon.library) is None:
-            missing(addon.library)
+    for library in (library for addon in site.addons for library in addon.libraries):
+        if find_spec(library) is None:
+            missing(library)
     with ExitStack() as stack:
         outbox = _create_run(request, stack, site, has_concord=True)
         plain = _create_run(request, stack, site, has_concord=False)
@@ -99,8 +102,19 @@ def run_both(request, site):
         assert outbox.illegal_moves() == set()
         for run in runs:
             run.stop_worker()
-        ((rows,),) = outbox.sql("SELECT count(*) FROM concord_celery_message")
-        return Comparison(plain=plain.report(), outbox=outbox.report(), rows=rows)
+        states = [state for (state,) in outbox.sql(_ROWS)]
+        return Comparison(plain=plain.report(), outbox=outbox.report(), states=states)
+
+
+def _settings(site, *, has_concord):
+    apps = [app for addon in site.addons for app in addon.apps]
+    return {
+        "outbox": has_concord,
+        "COMPARED_SITE": site.name,
+        "INSTALLED_APPS": [*(["coordination"] * has_concord), *apps, f"{PACKAGE}.tasks"],
+        "SILENCED_SYSTEM_CHECKS": [] if site.has_observer else ["concord.W145"],
+        **site.settings,
+    }
 
 
 def _create_run(request, stack, site, *, has_concord):

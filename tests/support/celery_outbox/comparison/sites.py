@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
+import celery
 from kombu import Exchange, Queue
 
 
@@ -14,16 +15,58 @@ def by_shared_exchange(name, **options):
     return Queue(name, Exchange("site"), routing_key=f"to.{name}", **options)
 
 
+def by_topic(name, **options):
+    return Queue(name, Exchange("site", "topic"), routing_key=f"{name}.#", **options)
+
+
+def as_quorum_queue(name, **_):
+    """With a topic exchange, this turns on native delayed delivery. It has no priorities."""
+    return by_topic(name, queue_arguments={"x-queue-type": "quorum"})
+
+
+def dead_letters_to(queue):
+    return {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue}
+
+
 @dataclass(frozen=True, kw_only=True)
 class Addon:
-    """A library that a site uses beside Celery."""
+    """A library or a feature that a site uses beside those of the usual workload."""
 
-    library: str
-    """The name to import. Without it, the site is listed as not tested."""
     module: str
-    """A module that every process imports. It declares tasks on `tasks.app`, and `@step`s."""
+    """A module of `addons`, which declares tasks on `tasks.app`, and `@step`s."""
+    libraries: tuple[str, ...] = ()
+    """The names to import. Without them, the site is listed as not tested."""
+    queues: Mapping[str, Mapping[str, object]] = field(default_factory=dict)
+    """Further queues that the app declares, with their options."""
+    consumed: tuple[str, ...] = ()
+    """Those of them that the worker consumes from its start."""
+    foreign_queue: str = ""
+    """A queue that the app does not declare, and that a worker without Concord consumes."""
     apps: tuple[str, ...] = ()
     """Further INSTALLED_APPS."""
+
+    @property
+    def path(self):
+        return f"{__package__}.addons.{self.module}"
+
+
+BATCHES = Addon(module="batches", libraries=("celery_batches",))
+FOREIGN_QUEUE = Addon(module="foreign_queue", foreign_queue="billing")
+LIMITS = Addon(
+    module="limits",
+    queues={
+        "prices": {"max_length": 2},
+        "codes": {"message_ttl": 2, "queue_arguments": dead_letters_to("parked")},
+        "parked": {},
+        "later": {"message_ttl": 1, "queue_arguments": dead_letters_to("due")},
+        "due": {},
+    },
+    consumed=("prices", "codes"),
+)
+OWN_STRATEGY = Addon(module="own_strategy")
+POLLING = Addon(module="polling")
+PURGES = Addon(module="purges", queues={"purged": {}}, consumed=("purged",))
+UNIQUE_TASKS = Addon(module="unique_tasks", libraries=("celery_once", "celery_singleton"))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -43,10 +86,13 @@ class ComparedSite:
     worker_options: tuple[str, ...] = ()
     """Options of `celery worker`, which override the usual ones."""
     addons: tuple[Addon, ...] = ()
+    has_workload: bool = True
+    """Without the usual workload, only the addons have steps, and the worker has no `--queues`."""
     left_out: Mapping[str, str] = field(default_factory=dict)
     """The steps that this site does not run, each with its reason."""
     long_s: float = 35
     """How long the long tasks take. The sweeper would send one again after about 25 seconds."""
+    retry_s: float = 0.2
     has_observer: bool = True
     """Whether all of `concord run` runs, or only its sweeper."""
 
@@ -78,7 +124,44 @@ SITES = [
     ),
 ]
 
+#: The workload's long tasks would add nothing to these, except where the broker has the countdown.
+ROUTED_SITES = [
+    ComparedSite(
+        pool="prefork",
+        broker="redis",
+        variant="topic",
+        routing=by_topic,
+        addons=(PURGES, POLLING, UNIQUE_TASKS),
+        long_s=1,
+    ),
+    ComparedSite(
+        pool="prefork",
+        broker="rabbitmq",
+        variant="topic",
+        routing=by_topic,
+        addons=(PURGES, LIMITS),
+        long_s=1,
+    ),
+    ComparedSite(
+        pool="prefork",
+        broker="rabbitmq",
+        variant="quorum",
+        routing=as_quorum_queue,
+        left_out={"priorities": "Quorum queues have no x-max-priority."},
+        retry_s=1,  # Celery rejects a shorter native delay
+    ),
+]
+
+#: Its messages leave their queues without reaching Concord's tracer.
+UNTRACED = ComparedSite(
+    pool="prefork",
+    broker="redis",
+    variant="untraced",
+    has_workload=False,
+    addons=(OWN_STRATEGY, FOREIGN_QUEUE, *([BATCHES] if celery.VERSION < (5, 7) else [])),
+)
+
 
 def site_named(name):
-    (site,) = (site for site in (QUICK, *SITES) if site.name == name)
+    (site,) = (site for site in (QUICK, UNTRACED, *SITES, *ROUTED_SITES) if site.name == name)
     return site

@@ -8,6 +8,8 @@ from typing import NamedTuple
 class Phase(IntEnum):
     """The tasks of one phase run at the same time, and end before the next phase begins."""
 
+    ALONE = auto()
+    """Each of its steps waits for its own tasks, so that no other task is in the broker."""
     SHORT = auto()
     QUEUED = auto()
     LIMITED = auto()

@@ -15,7 +15,7 @@ from django.conf import settings
 from django.db import connection, transaction
 
 from tests.support.celery_outbox.comparison.journal import record
-from tests.support.celery_outbox.comparison.sites import site_named
+from tests.support.celery_outbox.comparison.sites import as_quorum_queue, site_named
 from tests.support.waiting import until
 
 HAS_CONCORD = "coordination" in settings.INSTALLED_APPS
@@ -28,12 +28,11 @@ else:
 
 app = Celery("compared")
 app.config_from_object("django.conf:settings", namespace="CELERY")
+# The worker consumes each of these only once a step has filled it.
+_FILLED = {"ranked": {"max_priority": 9}, "revoking": {}, "expiring": {}}
+_QUEUES = [{"celery": {}}, _FILLED if SITE.has_workload else {}, *(a.queues for a in SITE.addons)]
 app.conf.task_queues = [
-    SITE.routing("celery"),
-    # The worker consumes each of these only once a step has filled it.
-    SITE.routing("ranked", max_priority=9),
-    SITE.routing("revoking"),
-    SITE.routing("expiring"),
+    SITE.routing(name, **options) for queues in _QUEUES for name, options in queues.items()
 ]
 
 
@@ -42,14 +41,16 @@ def start(task):
     request = task.request
     # The parent of a chord's body is the part that happens to end last.
     is_chord_body = request.kwargs["key"].endswith(" body")
+    # A message that is published late takes a shorter way through the broker's delay queues.
+    is_delayed_by_broker = SITE.routing is as_quorum_queue and request.eta
     record(
         "start",
         request.id,
         task=task.name,
         args=request.args,
         kwargs=request.kwargs,
-        headers=request.headers,
-        delivery=request.delivery_info,
+        headers={k: v for k, v in (request.headers or {}).items() if "-death" not in k},
+        delivery=None if is_delayed_by_broker else request.delivery_info,
         retries=request.retries,
         parent=None if is_chord_body else request.parent_id,
         root=request.root_id,
@@ -113,7 +114,7 @@ def punctual(self, *, key):
 def retrying(self, *, key):
     start(self)
     if not self.request.retries:
-        raise self.retry(countdown=0.2, exc=KeyError("not yet"))
+        raise self.retry(countdown=SITE.retry_s, exc=KeyError("not yet"))
     return self.request.retries
 
 
@@ -174,4 +175,4 @@ def _record_signal(signal, sender, task_id=None, request=None, **arguments):
     record(signal.name, task_id or getattr(request, "id", None), **details)
 
 
-app.conf.imports = [addon.module for addon in SITE.addons]
+app.conf.imports = [addon.path for addon in SITE.addons]

@@ -1,5 +1,6 @@
 """The steps that both runs of a site take. Nothing fails in them but the tasks themselves."""
 
+from contextlib import contextmanager
 from pathlib import Path
 
 from celery import chord, group
@@ -15,6 +16,11 @@ WORKER = "worker@compared"
 #: A task must have started by then, also on a busy machine.
 TIME_LIMIT_S = 4
 EXPIRES_S = 0.5
+#: By then, the outbox knows which queues a worker consumes.
+RECORDED_S = 2
+#: By then, a worker's last BRPOP on a queue has ended.
+POLL_S = 2
+NEVER_RUNS = Expected("PENDING", starts=0)
 REVOKED = Expected("REVOKED", "TaskRevokedError", starts=0)
 
 
@@ -28,6 +34,17 @@ def command_worker(command, *args, **kwargs):
     assert replies, f"The worker did not reply to {command.__name__}."
 
 
+@contextmanager
+def not_consuming(queue):
+    """Let a queue fill that the worker has been serving."""
+    pass_time(RECORDED_S)
+    command_worker(app.control.cancel_consumer, queue)
+    if SITE.broker == "redis":
+        pass_time(POLL_S)
+    yield
+    command_worker(app.control.add_consumer, queue)
+
+
 def wait_for_depth(queue, messages):
     with app.connection_for_write() as connection:
         declared = app.amqp.queues[queue](connection.default_channel)
@@ -36,6 +53,10 @@ def wait_for_depth(queue, messages):
 
 def wait_for_start(*keys):
     until(lambda: set(keys) & set(Journal().keys_of("start")), f"a start of {keys}")
+
+
+def wait_for_end(key):
+    until(lambda: key in Journal().keys_of("task_postrun"), f"the end of {key}")
 
 
 @step()
@@ -201,7 +222,7 @@ def expiry():
     pass_time(EXPIRES_S)
     wait_for_depth("expiring", 1 if is_dropped else 3)
     command_worker(app.control.add_consumer, "expiring")
-    expired = Expected("PENDING", starts=0) if is_dropped else REVOKED
+    expired = NEVER_RUNS if is_dropped else REVOKED
     return {
         "expired in the queue": expired,
         "expired before the commit": expired,

@@ -41,13 +41,14 @@ def test_each_unfollowed_route_is_named_with_its_tasks():
         ],
         task_routes={
             "shop.mail": {"queue": "mail"},
+            "shop.re*": {"queue": "everyone"},
             "shop.scores": {"queue": "news", "routing_key": "news.sport"},
             "shop.excluded": {"queue": "news", "routing_key": "weather"},
             "billing.*": {"exchange": "billing", "routing_key": "pay"},
         },
     )
 
-    @app.task(name="shop.reload", queue="everyone", shared=False)
+    @app.task(name="shop.reload", shared=False)
     def reload():
         pass
 
@@ -58,7 +59,7 @@ def test_each_unfollowed_route_is_named_with_its_tasks():
         "Messages to the exchange 'billing' with the key 'pay' (billing.*)": (
             "no queue that the app declares is certain to get them."
         ),
-        "Messages to the exchange 'everyone' with the key 'all' (shop.reload)": (
+        "Messages to the exchange 'everyone' with the key 'all' (shop.re*, shop.reload)": (
             "the exchange is neither direct nor topic."
         ),
         "Messages to the exchange 'topics' with the key 'news.sport' (shop.scores)": several,

@@ -20,6 +20,8 @@ class MessageEvent(Enum):
     """A reason to write a message's row."""
 
     SAVE = auto()
+    WITHDRAW = auto()
+    """The caller sends the message without a row, as when its transaction waits for the result."""
     LEASE = auto()
     """A sender takes the row, postpones it, or notes that its message may have arrived."""
     PUBLISH = auto()
@@ -106,6 +108,7 @@ _RUN_ENDINGS: Final = (CeleryState.SUCCEEDED, _FAILED, _RETRIED, CeleryState.IGN
 TRANSITIONS: Final[Mapping[MessageEvent, MessageTransition]] = {
     # A sender: the caller or the sweeper.
     MessageEvent.SAVE: _move([], _SAVED),
+    MessageEvent.WITHDRAW: _move([_SAVED]),
     MessageEvent.LEASE: _move([_SAVED], _SAVED),
     MessageEvent.PUBLISH: _move([_SAVED], _SENT),
     MessageEvent.PUBLISH_UNFOLLOWED: _move(

@@ -99,7 +99,7 @@ def run_both(request, site):
         # Unlike `all`, `min` checks both runs, so that a failure of either shows at once.
         until(lambda: min(run.has_sent_workload() for run in runs), within_s=WORKLOAD_S)
         outbox.wait_for_rows()
-        assert outbox.illegal_moves() == set()
+        assert not (moves := outbox.illegal_moves()), moves
         for run in runs:
             run.stop_worker()
         states = [state for (state,) in outbox.sql(_ROWS)]

@@ -29,7 +29,7 @@ class Binding(NamedTuple):
     """Whether a worker adds this binding for native delayed delivery."""
 
 
-class Obstacle(Enum):
+class RouteObstacle(Enum):
     """Why the outbox cannot follow a message."""
 
     NO_QUEUE = auto()
@@ -43,14 +43,14 @@ class Destination(NamedTuple):
     """The one queue that gets a message, or else the obstacle."""
 
     queue: str = ""
-    obstacle: Obstacle | None = None
+    obstacle: RouteObstacle | None = None
 
 
 def by_name(queue: str) -> Destination:
     """Return the destination of a message that goes straight to a queue."""
     if 0 < len(queue) <= _NAME_MAX:
         return Destination(queue)
-    return Destination(obstacle=Obstacle.NO_QUEUE)
+    return Destination(obstacle=RouteObstacle.NO_QUEUE)
 
 
 @lru_cache(maxsize=_CACHED)
@@ -61,9 +61,9 @@ def resolve(
     found = reached(bindings, exchange, key, is_rabbitmq=is_rabbitmq)
     types = {each.exchange_type for each in found}
     if not types <= {"direct", "topic"}:
-        return Destination(obstacle=Obstacle.EXCHANGE_TYPE)
+        return Destination(obstacle=RouteObstacle.EXCHANGE_TYPE)
     if len({each.queue for each in found}) > 1:
-        return Destination(obstacle=Obstacle.SEVERAL_QUEUES)
+        return Destination(obstacle=RouteObstacle.SEVERAL_QUEUES)
     if not is_rabbitmq:
         found = frozenset(each for each in found if _matches(each, key, _STAR_SINCE_KOMBU_5_7))
     return by_name(min((each.queue for each in found), default=""))

@@ -6,10 +6,10 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from kombu import Queue
-from kombu.transport.base import to_rabbitmq_queue_arguments
+from kombu.transport.base import to_rabbitmq_queue_arguments  # type: ignore[attr-defined]
 
 from coordination.connections import celery_bindings
-from coordination.connections.celery_bindings import Binding, Destination, Obstacle
+from coordination.connections.celery_bindings import Binding, Destination, RouteObstacle
 
 _LIMITS: Final = ("expires", "message_ttl", "max_length", "max_length_bytes")
 """The attributes of a queue that kombu turns into arguments."""
@@ -41,13 +41,13 @@ def destination(app: Any, exchange: str, key: str, declared: Iterable[Any] = ())
     is_declared = any(each.exchange == exchange for each in own)
     if is_declared or any((each.exchange, each.key) == (exchange, key) for each in bindings):
         return found
-    return Destination(obstacle=Obstacle.NO_QUEUE)
+    return Destination(obstacle=RouteObstacle.NO_QUEUE)
 
 
-def obstacle_of(app: Any, route: Mapping[str, Any]) -> Obstacle | None:
+def obstacle_of(app: Any, route: Mapping[str, Any]) -> RouteObstacle | None:
     """Return why a message with these options from Celery's router would not be followed."""
     if app.conf.task_protocol == 1:
-        return Obstacle.PROTOCOL_1
+        return RouteObstacle.PROTOCOL_1
     queue, exchange, key = route.get("queue"), route.get("exchange"), route.get("routing_key")
     if queue is None and exchange is None:
         queue = app.amqp.default_queue
@@ -60,7 +60,7 @@ def obstacle_of(app: Any, route: Mapping[str, Any]) -> Obstacle | None:
     return destination(app, getattr(exchange, "name", exchange) or "", key or "", [queue]).obstacle
 
 
-def obstacle_of_delay(app: Any, queue: Any) -> Obstacle | None:
+def obstacle_of_delay(app: Any, queue: Any) -> RouteObstacle | None:
     """Return why a countdown would not be followed to a queue, if the broker does the waiting."""
     is_native = any(each.is_for_delays for each in _topology(app).bindings)
     if not is_native or queue.exchange is None or queue.exchange.type == "direct":

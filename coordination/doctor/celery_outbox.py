@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 from coordination import conf
-from coordination.connections.celery_bindings import Obstacle
+from coordination.connections.celery_bindings import RouteObstacle
 from coordination.doctor import Probe, ProbeFinding
 from coordination.doctor.broker import CONNECT_S
 
@@ -16,10 +16,10 @@ EVIDENCE: Final = "broker evidence"
 NAMES_MAX: Final = 5
 
 _OBSTACLES: Final = {
-    Obstacle.NO_QUEUE: "no queue that the app declares is certain to get them",
-    Obstacle.SEVERAL_QUEUES: "the app's bindings lead to several queues",
-    Obstacle.EXCHANGE_TYPE: "the exchange is neither direct nor topic",
-    Obstacle.PROTOCOL_1: "task_protocol is 1",
+    RouteObstacle.NO_QUEUE: "no queue that the app declares is certain to get them",
+    RouteObstacle.SEVERAL_QUEUES: "the app's bindings lead to several queues",
+    RouteObstacle.EXCHANGE_TYPE: "the exchange is neither direct nor topic",
+    RouteObstacle.PROTOCOL_1: "task_protocol is 1",
 }
 _UNFOLLOWED: Final = (
     "These tasks commit with their transaction, and then end as handed_over. If the broker or a "
@@ -38,7 +38,7 @@ def probe_routes(app: Any) -> Probe:
 
     with suppress(Exception):  # a module may need what only the workers' machines have
         import_tasks()
-    tasks: dict[tuple[str, Obstacle], list[str]] = defaultdict(list)
+    tasks: dict[tuple[str, RouteObstacle], list[str]] = defaultdict(list)
     for name, route in _routes(app):
         for key in _obstacles(app, route):
             tasks[key] += [name] if name else []
@@ -90,13 +90,16 @@ def _routes(app: Any) -> Iterator[tuple[str, Mapping[str, Any]]]:
         yield "", {"queue": queue}
 
 
-def _obstacles(app: Any, route: Mapping[str, Any]) -> Iterator[tuple[str, Obstacle]]:
+def _obstacles(app: Any, route: Mapping[str, Any]) -> Iterator[tuple[str, RouteObstacle]]:
     """Yield a description of the route and its obstacle, if it has one."""
     from coordination.connections import celery_routes
 
     queue = route.get("queue")
     if obstacle := celery_routes.obstacle_of(app, route):
-        yield "on every route" if obstacle is Obstacle.PROTOCOL_1 else _describe(route), obstacle
+        yield (
+            "on every route" if obstacle is RouteObstacle.PROTOCOL_1 else _describe(route),
+            obstacle,
+        )
     elif queue is not None and (obstacle := celery_routes.obstacle_of_delay(app, queue)):
         yield f"with a countdown for the queue {queue.name!r}", obstacle
 

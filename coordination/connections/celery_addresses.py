@@ -22,6 +22,7 @@ def settings_key(app: Any, *, reading: bool = False) -> tuple[str, ...]:
     """
     conf = app.conf
     cached = vars(conf).setdefault("_concord_settings_keys", {})
+    key: tuple[str, ...]
     changes, key = cached.get(reading, (None, ()))
     if changes is None or changes != conf.changes or testmode.active():
         url = conf.broker_read_url if reading else conf.broker_write_url

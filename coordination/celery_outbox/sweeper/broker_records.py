@@ -87,7 +87,7 @@ def check_for_loss(app: Any) -> BrokerEvidence:
     if not change(_SEE):
         change(_INSERT)
         change(_SEE)
-    broker, name = broker_of(app), f"concord.{conf.current().node}.marker"
+    broker, name = broker_of(app), celery_markers.name_for(conf.current().node)
     marker = broker.read(partial(celery_markers.inspect, name=name), timeout_s=TIMEOUT_S)
     if marker is None:
         return BrokerEvidence(is_hidden=True)

@@ -82,6 +82,10 @@ DELETE FROM {INDEXED_TABLE}
 WHERE id {{among}} AND {row_sql.allows(MessageEvent.PRUNE)} AND due_us + 0 <= {{now}}"""
 # The addition leaves the choice of rows to the primary key.
 _IS_OVERDUE: Final = "due_us + 0 <= %(now_us)s"
+_PURGED: Final = f"reason = '{SweepReason.PURGED}'"
+_DISCARD_PURGED: Final = row_sql.update(
+    MessageEvent.CONFIRM_DROP, _PURGED, where=f"id {{among}} AND {_IS_OVERDUE}"
+)
 
 
 def has_outbox(using: str) -> bool:
@@ -178,6 +182,13 @@ class DueMessages:
     ) -> int:
         """Change those of these sent rows that no worker has claimed or renewed meanwhile."""
         return self._change(ids, event, changes, _IS_OVERDUE, now_us=now_us)
+
+    def discard_purged(self, ids: Sequence[str], *, now_us: int) -> set[str]:
+        """Like `change_overdue`, for a batch that a purge has removed. Return the changed ids."""
+        rows = self._sql.change_and_read(
+            _DISCARD_PURGED, "id", where=f"id {{among}} AND {_PURGED}", among=ids, now_us=now_us
+        )
+        return {id_ for (id_,) in rows}
 
     def prune(self, now_us: int, *, first_us: int = 0) -> int:
         """Delete a batch of the ended rows whose time is up, and return their number."""

@@ -4,6 +4,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from coordination.celery_outbox.core import vanishing
@@ -17,6 +18,7 @@ from coordination.celery_outbox.core.vanishing import (
     MessageVerdict,
     QueueEvidence,
 )
+from coordination.celery_outbox.sending import discards
 from coordination.celery_outbox.sweeper import surroundings
 from coordination.celery_outbox.sweeper.repository import RESEND, SUSPECT, DueMessages
 from coordination.celery_outbox.sweeper.surroundings import Surroundings
@@ -89,7 +91,10 @@ class QueueCheck:
         for id_, verdict in self._decide(gone).items() if gone else ():
             ids_by_verdict[verdict].append(id_)
         for verdict, ids in ids_by_verdict.items():
-            if verdict.fate is not MessageFate.WAIT:
+            if verdict.reason is SweepReason.PURGED:
+                update = partial(self._rows.discard_purged, now_us=self._now_us)
+                discards.discard(self._rows.using, ids, update, reason="purge")
+            elif verdict.fate is not MessageFate.WAIT:
                 self._apply(verdict, ids)
 
     def _decide(self, gone: Sequence[GoneMessage]) -> dict[str, MessageVerdict]:

@@ -10,6 +10,7 @@ from coordination.celery_outbox.core.row_header import HEADER, RowHeader
 from coordination.celery_outbox.once.decorator import has_once
 from coordination.celery_outbox.sending.interception import covers
 from coordination.celery_outbox.worker.repository import ClaimRequest, GrantedClaim
+from coordination.connections import celery_bindings
 
 WORKER_KEY: Final = "concord_worker"
 """The entry with which a worker's main process adds its name to a request."""
@@ -68,4 +69,8 @@ def acks_early(task: Any, granted: GrantedClaim) -> bool:
 
 def _is_redelivered(request: Mapping[str, Any]) -> bool:
     """Return whether the broker has delivered this very copy before."""
-    return bool((request.get("delivery_info") or {}).get("redelivered") or "x-death" in request)
+    if (request.get("delivery_info") or {}).get("redelivered"):
+        return True
+    # Native delayed delivery dead-letters a message before its first delivery.
+    queues = (str(death.get("queue")) for death in request.get("x-death") or ())
+    return not all(map(celery_bindings.is_delay_exchange, queues))

@@ -1,18 +1,18 @@
-"""A large purge is held for an operator, and a small one comes back."""
+"""Celery's purge cancels tasks, and one behind its back is held for an operator."""
 
 import pytest
 from kombu import Connection
 
-from coordination.celery_outbox.core.states import RESENDS_MAX
-from coordination.celery_outbox.core.vanishing import PURGE_SIZE
+from tests.support.celery_outbox.site import APP
 from tests.support.celery_outbox.site_scenarios import ON_EACH_BROKER, overlapping
+from tests.support.deadlines import GENEROUS_S
 from tests.support.waiting import pass_time
 
 pytestmark = ON_EACH_BROKER
 SELECTION = """
 from coordination.celery_outbox import row_changes
 row_changes.{}(row_changes.messages("default").filter(queue={!r}))"""
-IDLE_QUEUES = "idle,small,discarded"
+IDLE_QUEUES = "idle,command,discarded"
 
 
 def prepare(site):
@@ -27,38 +27,39 @@ def operate(site, operation, queue):
 
 
 @overlapping
-def test_large_purge_without_a_worker_is_held_until_it_is_sent_again(site):
-    site.send("plain", "idle", "idle", copies=PURGE_SIZE + 1)
+def test_raw_purge_is_held_until_it_is_sent_again(site):
+    site.send("plain", "idle", "idle", copies=3)
     site.purge("idle")
     site.send("plain", "idle later", "idle")
 
     site.wait(lambda: site.hurry("idle") or site.rows("idle")["held"], "idle")
-    assert site.rows("idle") == {"held": PURGE_SIZE + 1, "sent": 1}
-    assert operate(site, "send_again", "idle") == PURGE_SIZE + 1
+    assert site.rows("idle") == {"held": 3, "sent": 1}
+    assert operate(site, "send_again", "idle") == 3
     site.worker("idle")
 
-    assert site.settled("idle") == {"succeeded": PURGE_SIZE + 2}
-    assert site.starts("idle") == PURGE_SIZE + 1
+    assert site.settled("idle") == {"succeeded": 4}
+    assert site.starts("idle") == 3
 
 
-@pytest.mark.soak
 @overlapping
-def test_small_purge_comes_back_but_a_discarded_message_does_not_run(site):
-    site.send("plain", "small", "small", copies=PURGE_SIZE)
-    site.purge("small")
+def test_purge_command_and_a_discard_cancel_tasks(site):
+    site.send("plain", "command", "command", copies=3)
+    purge = site.start("purge", "-m", "celery", "--app", APP, "purge", "-f", "--queues=command")
+    assert purge.popen.wait(GENEROUS_S) == 0, purge.log()
     site.send("plain", "discarded", "discarded")
     assert operate(site, "discard", "discarded") == 1
 
-    worker = site.worker("small,discarded")
+    worker = site.worker("command,discarded")
 
-    assert site.settled("small", "state, sends") == {("succeeded", 2): PURGE_SIZE}
-    assert "Dropped" in worker.log()
-    assert (site.starts("small"), site.starts("discarded")) == (PURGE_SIZE, 0)
+    site.wait(lambda: site.hurry("command") or not site.rows("command")["sent"], "command")
+    assert site.rows("command", "state, reason") == {("discarded", "purged"): 3}
+    site.wait(lambda: "Dropped" in worker.log())
+    assert (site.starts("command"), site.starts("discarded")) == (0, 0)
 
 
 @pytest.mark.soak
 @overlapping
-def test_no_part_of_a_large_purge_comes_back_beside_a_worker(site):
+def test_no_part_of_a_raw_purge_comes_back_beside_a_worker(site):
     site.worker("busy", prefetch=1).ready()
     site.send("late", "busy gate", "busy", gate="busy")
     site.wait(lambda: site.starts("busy gate"))
@@ -93,26 +94,10 @@ def test_deleted_queue_is_declared_again(site):
             connection.default_channel.queue_delete("deleted")
     site.open_gate("deleted")
 
+    site.wait(lambda: site.rows("deleted")["held"] == 3, "deleted")
+    assert operate(site, "send_again", "deleted") == 3
     assert site.settled("deleted") == {"succeeded": 4}
     assert site.starts("deleted") == 3
-
-
-@pytest.mark.soak
-@overlapping
-def test_message_that_keeps_vanishing_is_given_up(site):
-    site.worker("sieve", prefetch=1).ready()
-    site.send("late", "sieve gate", "sieve", gate="sieve")
-    site.wait(lambda: site.starts("sieve gate"))
-    task_id = site.send("plain", "sieve", "sieve")
-
-    def is_lost():
-        if site.purge("sieve") or site.rows("sieve", "is_suspect")[True]:
-            hurry = "UPDATE concord_celery_message SET due_us = 0 WHERE task_id = %s AND state = %s"
-            site.sql(hurry, task_id, "sent")
-        return site.rows("sieve")["lost"]
-
-    site.wait(is_lost, "sieve")
-    assert site.rows("sieve", "error, sends")["MessageVanished", 1 + RESENDS_MAX] == 1
 
 
 @overlapping

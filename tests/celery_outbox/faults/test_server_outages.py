@@ -7,12 +7,12 @@ import pytest
 from redis import Redis
 
 from coordination.celery_outbox.core.states import LEASE_S
-from coordination.celery_outbox.core.vanishing import PURGE_SIZE
+from coordination.celery_outbox.core.vanishing import DOUBT_SIZE
 from tests.support.celery_outbox.site import BROKERS, celery_site, kill_server
 from tests.support.waiting import pass_time
 
 QUEUE = "celery"
-MANY = PURGE_SIZE + 20
+MANY = DOUBT_SIZE + 20
 
 
 def start_busy_worker(site, *tasks):

@@ -10,11 +10,12 @@ from coordination import conf
 from coordination.celery_outbox import address_reports, purges, queue_workers, row_changes
 from coordination.celery_outbox.operator.explanations import explain
 from coordination.celery_outbox.portable_sql import PortableSql
+from coordination.celery_outbox.signals import task_cancelled
 from coordination.celery_outbox.sweeper import due_times, job, repository, surroundings
 from coordination.celery_outbox.tables import CeleryBroker, CeleryPurge
-from coordination.connections import celery_addresses
+from coordination.connections import celery_addresses, celery_consumers
 from tests.support.celery_outbox.in_process import as_in_production, shop
-from tests.support.celery_outbox.stepped_worker import worker
+from tests.support.celery_outbox.stepped_worker import RENEW_S, worker
 from tests.support.celery_outbox.stopped_clocks import (
     LEASE_US,
     SECOND_US,
@@ -76,6 +77,24 @@ def test_celerys_purge_discards_what_it_removes_and_nothing_that_follows(outbox,
     assert shop.run(message) == "taken"
 
 
+def test_purge_cancels_each_task_once(outbox):
+    cancelled = []
+
+    def receiver(args, reason, **_):
+        cancelled.append((args, reason))
+
+    outbox.send("purged")
+    purge_through_celery(outbox)
+    task_cancelled.connect(receiver)
+    try:
+        outbox.sweep_twice()
+        outbox.sweep_twice()
+    finally:
+        task_cancelled.disconnect(receiver)
+
+    assert cancelled == [(["purged"], "purge")]
+
+
 def test_purge_of_another_broker_discards_nothing(outbox, shop, own_redis):
     outbox.drop("vanished")
     outbox.clocks.advance_database(1)
@@ -118,9 +137,9 @@ def test_messages_that_a_purge_has_missed_survive_their_workers_death(worker, ou
     outbox.send("purged")
     assert purge_through_celery(outbox) == 1
     worker.renew()
+    worker.main._leases.consumer = None  # so its leases end
 
-    outbox.sweep(6 * MINUTE_US)  # in which the worker's clock stands still
-    outbox.clocks.now_s -= 60
+    outbox.sweep(6 * MINUTE_US)
     outbox.sweep(LEASE_US)
 
     assert named(state="discarded") == ["purged"]
@@ -149,6 +168,54 @@ def test_purge_that_is_noticed_in_two_waves_is_held_whole(outbox, clocks):
         outbox.sweep(after_us)
 
     assert named(state="held") == named() == ["first", "much later", "second", "third"]
+
+
+@pytest.mark.parametrize(("late_s", "state"), [(2, "held"), (2.5, "sent")])
+def test_overdue_poll_of_redis_accounts_for_a_message(
+    worker, outbox, clocks, monkeypatch, late_s, state
+):
+    monkeypatch.setattr("coordination.connections.celery_compat.clock", clocks)
+    outbox.drop("in the lost reply")
+    channel = worker.consumer.task_consumer.channel
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(channel, "_in_poll", True)
+        sent_at = clocks.now_s + RENEW_S - channel.brpop_timeout - late_s
+        patch.setattr(channel, "_brpop_sent_at", sent_at, raising=False)
+        worker.renew()
+
+    for _ in range(8):
+        worker.renew()
+        outbox.sweep()
+
+    assert row("in the lost reply").state == state
+
+
+@pytest.mark.parametrize(("hostname", "state"), [("live", "held"), ("theirs", "handed_over")])
+def test_worker_without_concord_is_found_by_remote_control(outbox, monkeypatch, hostname, state):
+    monkeypatch.setattr(celery_consumers, "hostnames", lambda *_, **__: [hostname])
+    outbox.drop("taken")
+
+    outbox.sweep_twice()
+
+    assert row("taken").state == state
+
+
+@pytest.mark.parametrize(("calls_celerys", "state"), [(False, "handed_over"), (True, "running")])
+def test_own_strategy_gets_its_message_unless_it_calls_celerys(
+    worker, outbox, calls_celerys, state
+):
+    outbox.send("batched")
+    request = worker.next_request()
+
+    def strategy():
+        if calls_celerys:
+            worker.submit(request)
+
+    worker.main.own_strategies.run(strategy, request.request_dict)
+    worker.settle()
+
+    assert row("batched").state == state
+    assert ("own Strategy" in str(explain(row("batched")))) != calls_celerys
 
 
 def test_worker_that_has_left_its_last_queue_is_not_dead(worker, outbox, shop):
@@ -183,7 +250,7 @@ def test_messages_that_a_stopping_worker_returns_do_not_seem_overtaken(worker, o
     rows().filter(state="running").update(state="succeeded", due_us=2**60)
     outbox.sweep_twice()
 
-    assert named(state="sent", is_suspect=False) == ["backlog", "held", "recent"]
+    assert named(state="sent", is_suspect=False) == ["backlog", "held", "recent", "running"]
 
 
 def test_message_that_the_broker_delays_enters_its_queue_at_its_eta(outbox, clocks):
@@ -222,7 +289,7 @@ def test_eviction_is_evidence_only_if_it_can_take_a_queue(
     with own_redis.client() as client:
         client.delete(fragile_outbox.shop.queue)
         marker = f"concord.{conf.current().node}.marker"
-        saved = {key: client.dump(key) for key in client.keys()}
+        saved = {key: client.dump(key) for key in client.scan_iter()}
         client.set("page", "text", ex=600)
         client.config_set("maxmemory-policy", policy)
         client.config_set("maxmemory", 1)

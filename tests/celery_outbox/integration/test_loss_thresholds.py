@@ -134,17 +134,16 @@ def test_worker_that_acts_during_the_second_check_keeps_its_message(outbox, cloc
 
 
 def test_worker_that_acts_during_the_second_check_keeps_its_run(outbox, clocks, monkeypatch):
-    find = DueMessages._ids
+    change = DueMessages._change
 
-    def find_slowly(*args, **params):
-        ids = find(*args, **params)
+    def change_late(*args, **params):
         renew(clocks, "renewed")
         rows("requeued").update(state="sent")
-        return ids
+        return change(*args, **params)
 
     start(outbox, "renewed", "requeued", "dead")
     outbox.sweep(LEASE_US)
-    monkeypatch.setattr(DueMessages, "_ids", find_slowly)
+    monkeypatch.setattr(DueMessages, "_change", change_late)
     outbox.sweep(LEASE_US)
 
     assert named(crashes=1) == ["dead"]

@@ -205,7 +205,7 @@ def test_sighting_renews_a_record_and_adds_the_missing_ones(clocks):
     found, now_us = queue_workers.read()
 
     assert now_us == clocks.now_us
-    assert {queue: sorted(each[1:] for each in found[queue]) for queue in found} == {
+    assert {queue: sorted(each[1:6] for each in found[queue]) for queue in found} == {
         "old": [(began_us - 10, now_us - 1, 8, True, False)],
         "new": [(now_us - 1, now_us - 1, 8, True, False)],
         "left": [
@@ -237,7 +237,10 @@ def test_workers_that_do_not_announce_themselves_are_copied_from_heartbeats(
     )
     monkeypatch.setattr(type(surroundings.get_heartbeat_store()), "read_reports", lambda _: reports)
 
-    for copy in (surroundings.watch, lambda: surroundings.read([shop.queue])):
+    for copy in (
+        surroundings.watch,
+        lambda: surroundings.read([shop.queue], surroundings.addresses()),
+    ):
         CeleryWorker.objects.all().delete()
         copy()
         copied = CeleryWorker.objects.filter(

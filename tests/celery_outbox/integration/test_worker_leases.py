@@ -262,11 +262,20 @@ def test_countdown_that_arrives_in_an_outage_is_given_back_for_good(worker, outb
     assert (worker.jobs, shop.waiting(), states()) == ({}, ["countdown"], ["sent"])
 
 
-def test_solo_worker_is_not_receiving_once_a_task_spans_two_renewals(worker, monkeypatch):
-    worker.deliver("long")
-    worker.jobs["long"].accept()
-    monkeypatch.setattr(type(worker.pool), "__module__", "celery.concurrency.solo")
+@pytest.mark.parametrize(
+    ("pool", "blocked_s", "is_receiving"),
+    [("solo", 3, True), ("solo", 3.5, False), ("prefork", 3.5, True)],
+)
+def test_solo_worker_is_not_receiving_if_it_waits_for_its_pool_most_of_the_time(
+    worker, clocks, monkeypatch, pool, blocked_s, is_receiving
+):
+    monkeypatch.setattr(type(worker.pool), "__module__", f"celery.concurrency.{pool}")
+    worker.renew()
 
-    for is_receiving in (True, False):
-        worker.renew()
-        assert sightings() == [(True, is_receiving, 4)]
+    with worker.stalled_recorder():
+        with worker.main._leases.blocked_time:
+            clocks.now_s += blocked_s
+        clocks.now_s += 3
+    worker.flush()
+
+    assert sightings() == [(True, is_receiving, 4)]

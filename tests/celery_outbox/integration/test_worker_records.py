@@ -193,7 +193,7 @@ def test_sweeper_reads_the_reports_of_a_cut_off_worker_before_it_gives_a_run_up(
 
 
 def test_report_of_a_worker_without_claims_keeps_its_messages_from_being_sent_again(outbox, shop):
-    outbox.lose("taken")
+    outbox.drop("taken")
     broker_reports._send(shop.app, "default", {"not": "a report"})
     sighting = WorkerSighting(worker="builder", up_us=0, claims=False, is_receiving=True)
     broker_reports.send_sighting(shop.app, "default", sighting, [shop.queue])

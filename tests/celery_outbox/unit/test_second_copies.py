@@ -3,6 +3,7 @@
 import pytest
 
 from coordination.celery_outbox.core.second_copies import QueueConsumers, TaskKind, judge
+from coordination.celery_outbox.worker import requests
 
 MINUTE_US = 60_000_000
 CLAIMED = QueueConsumers(claiming_ago_us=0)
@@ -32,3 +33,17 @@ def test_second_copy_by_consumers_and_task(consumers, kind, age_us, expected):
 
     assert judge(is_followed=True, **facts).name == expected
     assert judge(is_followed=False, **facts).name == "MAY_RUN"
+
+
+@pytest.mark.parametrize(
+    ("queues", "is_redelivered"),
+    [
+        ([], False),
+        (["celery_delayed_1", "celery_delayed_0"], False),
+        (["celery_delayed_0", "mail"], True),
+    ],
+)
+def test_native_delay_is_no_earlier_delivery(queues, is_redelivered):
+    request = {"x-death": [{"queue": queue} for queue in queues]}
+
+    assert requests._is_redelivered(request) == is_redelivered

@@ -29,10 +29,15 @@ def test_no_ended_message_is_sent_again():
     assert not [state for state in ENDED if events(state, "saved") | events(state, "sent")]
 
 
-def test_ended_message_starts_only_if_it_was_handed_over_or_the_broker_repeats_it():
+def test_ended_message_starts_only_if_its_end_was_a_guess_or_the_broker_repeats_it():
     restarts = {state: events(state, "running") for state in ENDED if events(state, "running")}
 
-    assert restarts == {"failed": {"CLAIM_REDELIVERED"}, "handed_over": {"CLAIM"}}
+    assert restarts == {
+        "failed": {"CLAIM_REDELIVERED"},
+        "handed_over": {"CLAIM"},
+        "expired": {"CLAIM"},
+        "discarded": {"CLAIM_DROPPED"},
+    }
 
 
 @pytest.mark.parametrize("state", ["lost", "held"])

@@ -140,6 +140,8 @@ class VanishedTask(OutboxScene):
             crashed = self.note.delay("crashed")
         now_us = self.rows.first().created_us
         self.rows.update(state="sent", sends=1, sent_us=now_us, is_suspect=True, due_us=0)
+        surroundings.watch()
+        CeleryBroker.objects.update(loss_us=now_us + HOUR_US)
         self.rows.filter(task_id=crashed.id).update(state="running", starts=1, may_rerun=True)
 
     step = SavedRow.step
@@ -165,7 +167,7 @@ class BrokerWatch(OutboxScene):
         return surroundings.watch() == 0
 
     def state(self):
-        return CeleryBroker.objects.get().loss_us > 0
+        return CeleryBroker.objects.filter(loss_us__gt=0).exists()
 
 
 class PlainRun(OutboxScene):

@@ -13,13 +13,13 @@ from coordination.celery_outbox.core import row_header, second_copies
 from coordination.celery_outbox.core.row_header import HEADER, RowHeader
 from coordination.celery_outbox.core.second_copies import QueueConsumers, SecondCopy, TaskKind
 from coordination.connections import celery_broker, celery_strategies
-from coordination.connections.celery_broker import Publication
+from coordination.connections.celery_broker import BrokerMessage
 from coordination.connections.celery_messages import EncodedMessage
 from coordination.exceptions import CoordinationError
 
 logger = logging.getLogger(__name__)
 
-_OWN_STRATEGY: Final = "concord_own_strategy"
+OWN_STRATEGY_HEADER: Final = "concord_own_strategy"
 """A header of the stored message only. The sweeper may not have imported the task."""
 
 
@@ -40,7 +40,7 @@ class OutgoingTask:
 
     def __post_init__(self) -> None:
         if celery_strategies.has_own_strategy(self.app, self.name):
-            headers = self.message.headers | {_OWN_STRATEGY: True}
+            headers = self.message.headers | {OWN_STRATEGY_HEADER: True}
             self.message = replace(
                 self.message, options=self.message.options | {"headers": headers}
             )
@@ -59,7 +59,7 @@ class OutgoingTask:
         self, consumers: Mapping[str, QueueConsumers] | None, *, age_us: int = 0
     ) -> SecondCopy:
         """Return what would become of a second copy, given the consumers of each known queue."""
-        if _OWN_STRATEGY in self.message.headers:
+        if OWN_STRATEGY_HEADER in self.message.headers:
             kind = TaskKind.OWN_STRATEGY
         elif celery_strategies.is_registered(self.app, self.name):
             kind = TaskKind.ORDINARY
@@ -70,11 +70,11 @@ class OutgoingTask:
             is_followed=bool(self.queue), kind=kind, consumers=of_queue, age_us=age_us
         )
 
-    def copy(self, *, row_in: str | None) -> Publication:
+    def copy(self, *, row_in: str | None) -> BrokerMessage:
         """Return a new copy of the message, which names its row in that database, if any."""
         message, extra = self.message, {}
-        if _OWN_STRATEGY in message.headers:
-            headers = {k: v for k, v in message.headers.items() if k != _OWN_STRATEGY}
+        if OWN_STRATEGY_HEADER in message.headers:
+            headers = {k: v for k, v in message.headers.items() if k != OWN_STRATEGY_HEADER}
             message = replace(message, options=message.options | {"headers": headers})
         if row_in is not None and self.queue:
             row = RowHeader(conf.current().node, row_in, self.id, secrets.token_hex(16))

@@ -38,14 +38,14 @@ _SERVER: Final = "The Celery broker"
 _ALARM: Final = "RabbitMQ blocks publishers, because it is short of memory or disk space"
 
 
-class Publication(NamedTuple):
+class BrokerMessage(NamedTuple):
     """An encoded body, and the options of kombu's `Producer.publish`, including `mandatory`."""
 
     body: Any
     options: Mapping[str, Any]
 
 
-class PublishResult(NamedTuple):
+class BrokerReply(NamedTuple):
     """The broker's reply to several messages."""
 
     errors: Sequence[CoordinationError | None]
@@ -54,12 +54,12 @@ class PublishResult(NamedTuple):
     """How often the messages may have arrived."""
 
 
-_collected: Final = ContextVar[list[Publication]]("concord_publications")
+_collected: Final = ContextVar[list[BrokerMessage]]("concord_publications")
 
 
-def collect(publish: Callable[[], object]) -> Publication:
+def collect(publish: Callable[[], object]) -> BrokerMessage:
     """Return the message that `publish` passes to a `Broker`, instead of publishing it."""
-    found: list[Publication] = []
+    found: list[BrokerMessage] = []
     context = copy_context()
     context.run(_collected.set, found)
     context.run(publish)
@@ -235,7 +235,7 @@ class _Session:
             self._producer.channel.basic_qos(0, 0, False)  # which is its default
 
     def publish(
-        self, call: BoundedCall, messages: Sequence[Publication], pings: bool
+        self, call: BoundedCall, messages: Sequence[BrokerMessage], pings: bool
     ) -> list[CoordinationError | None]:
         """Declare the messages' queues, publish the messages, and wait for the broker's confirm.
 
@@ -266,7 +266,7 @@ class _Session:
         return [None]
 
     def _publish_to_redis(
-        self, call: BoundedCall, messages: Sequence[Publication], pings: bool
+        self, call: BoundedCall, messages: Sequence[BrokerMessage], pings: bool
     ) -> list[CoordinationError | None]:
         writes = call.writes
         refusals: dict[int, Exception] = {}
@@ -295,7 +295,7 @@ class _Session:
         self.is_stale = any(results)
         return results
 
-    def _redis_commands(self, message: Publication) -> list[Any]:
+    def _redis_commands(self, message: BrokerMessage) -> list[Any]:
         if self._declare(message):
             self._pipeline.forget_bindings()
         commands: list[Any] = self._pipeline.record(partial(self._send, message))
@@ -304,7 +304,7 @@ class _Session:
             raise _no_route(message)
         return commands
 
-    def _declare(self, message: Publication) -> bool:
+    def _declare(self, message: BrokerMessage) -> bool:
         """Declare what a message needs. Return whether the connection had not declared it all."""
         declared = self.connection.declared_entities
         # kombu makes the same test, but only after copying the entity, which is slow.
@@ -317,7 +317,7 @@ class _Session:
             self._producer.maybe_declare(entity)
         return bool(new)
 
-    def _send(self, message: Publication) -> None:
+    def _send(self, message: BrokerMessage) -> None:
         own = {"declare": None, "retry": False, "timeout": None, "confirm_timeout": None}
         self._producer.publish(message.body, **{**message.options, **own})
 
@@ -335,7 +335,7 @@ class _Session:
             self.connection.release()
 
 
-def _no_route(message: Publication) -> Unroutable:
+def _no_route(message: BrokerMessage) -> Unroutable:
     exchange, key = message.options.get("exchange"), message.options.get("routing_key")
     name = getattr(exchange, "name", exchange)
     return Unroutable(f"the exchange {name!r} has no queue for the routing key {key!r}")
@@ -404,15 +404,15 @@ class Broker:
 
     def publish_encoded(self, body: Any, *, mandatory: bool, **options: Any) -> None:
         """Like `publish`, for a body whose `content_type` and `content_encoding` are given."""
-        message = Publication(body, options | {"mandatory": mandatory})
+        message = BrokerMessage(body, options | {"mandatory": mandatory})
         if (collected := _collected.get(None)) is not None:
             collected.append(message)
         elif error := self.publish_all([message], may_repeat=True).errors[0]:
             raise error
 
     def publish_all(
-        self, messages: Sequence[Publication], *, may_repeat: bool, extra_s: float = 0.0
-    ) -> PublishResult:
+        self, messages: Sequence[BrokerMessage], *, may_repeat: bool, extra_s: float = 0.0
+    ) -> BrokerReply:
         """Publish up to `batch_max` messages in order. Raises as `publish` does if all fail.
 
         Args:
@@ -427,7 +427,7 @@ class Broker:
         errors = self._run(
             call, lambda session: session.publish(call, messages, not may_repeat), may_repeat
         )
-        return PublishResult(errors, copies=call.writes)
+        return BrokerReply(errors, copies=call.writes)
 
     def _require_unblocked(self) -> None:
         runtime.check_fork()

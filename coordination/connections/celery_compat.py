@@ -203,7 +203,8 @@ class RedisPollWatchdog:
         if (channel := getattr(self._consumer.task_consumer, "channel", None)) is None:
             return
         if channel is not self._channel:
-            self._time_polls(channel)
+            self._channel = channel
+            celery_patches.time_poll_requests(channel)
         sock = getattr(channel._in_poll, "_sock", None)
         limits_s = getattr(channel, "brpop_timeout", 1), channel.health_check_interval
         waited_s = clock.monotonic() - channel._brpop_sent_at
@@ -216,14 +217,6 @@ class RedisPollWatchdog:
             # Celery reads an EOF and reconnects. After `disconnect()`, kombu would stop polling.
             with suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
-
-    def _time_polls(self, channel: Any) -> None:
-        self._channel = channel
-        self._record_poll()
-        celery_patches.after_each_poll_request(channel, self._record_poll)
-
-    def _record_poll(self) -> None:
-        self._channel._brpop_sent_at = clock.monotonic()  # as in kombu 5.7
 
 
 def daylight_saving_problem(app: Any) -> str | None:

@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import cache, partial, wraps
 from typing import Any, Final
 
+from coordination.runtime import clock
 from coordination.runtime.patches import python_patches
 
 _APP_MODULE: Final = "celery.app.base"
@@ -274,9 +275,14 @@ def _unless_collected(method: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
-def after_each_poll_request(channel: Any, callback: Callable[[], None]) -> None:
-    """Call `callback` whenever kombu's Redis channel has sent a BRPOP."""
-    channel._brpop_start = _followed_by(channel._brpop_start, callback)
+def time_poll_requests(channel: Any) -> None:
+    """Make kombu's Redis channel note when it has sent its last BRPOP, as it does since 5.7."""
+
+    def note_time() -> None:
+        channel._brpop_sent_at = clock.monotonic()
+
+    note_time()
+    channel._brpop_start = _followed_by(channel._brpop_start, note_time)
 
 
 def _followed_by(method: Callable[[], object], callback: Callable[[], None]) -> Callable[[], None]:

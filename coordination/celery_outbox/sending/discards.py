@@ -8,6 +8,7 @@ from celery import current_app
 from django.db import connections, transaction
 
 from coordination.celery_outbox import payloads
+from coordination.celery_outbox.outgoing import OWN_STRATEGY_HEADER
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import INDEXED_TABLE
 from coordination.celery_outbox.sending import cancellations
@@ -57,7 +58,8 @@ def discard(
         stored = _payloads_of(sql, concerned)  # which the update deletes
         discarded = set(update(batch))
         total += len(discarded)
-        if messages := [_read(row, stored.get(row.id)) for row in concerned if row.id in discarded]:
+        ended = (_read(row, stored.get(row.id), reason) for row in concerned if row.id in discarded)
+        if messages := [message for message in ended if message is not None]:
             _after_commit(using, partial(cancellations.announce, messages, reason))
     return total
 
@@ -112,11 +114,15 @@ def _locking_task(name: str) -> Any:
     return task if celery_task_locks.has_lock(task) else None
 
 
-def _read(row: _RowSummary, payload: bytes | None) -> CancelledMessage:
+def _read(row: _RowSummary, payload: bytes | None, reason: CancelReason) -> CancelledMessage | None:
+    """Return what a discarded row has cancelled, or None if its message may still run."""
     calls = [DecodedCall(row.name, row.task_id)]
     try:
         if payload is not None:
-            calls = celery_calls.read_calls(row.name, payloads.from_payload(payload, row.id))
+            message = payloads.from_payload(payload, row.id)
+            if reason == "discard" and OWN_STRATEGY_HEADER in message.headers:
+                return None
+            calls = celery_calls.read_calls(row.name, message)
     except (DecryptionFailed, ValueError, TypeError, KeyError):
         pass
     if row.starts:  # a lost run may have sent its successors

@@ -17,7 +17,7 @@ from coordination.celery_outbox.sending import consumers, sent_marks
 from coordination.celery_outbox.sending.consumers import ByQueue
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.connections import celery_addresses, celery_broker
-from coordination.connections.celery_broker import PublishResult
+from coordination.connections.celery_broker import BrokerReply
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.exceptions import CoordinationError, OutcomeUnknown, Unroutable
 from coordination.failpoints import hit
@@ -126,7 +126,7 @@ class LeasedBatch:
         try:
             result = deadlines.run(partial(send, copies), until=until)
         except CoordinationError as error:
-            result = PublishResult([error] * len(group), copies=0)
+            result = BrokerReply([error] * len(group), copies=0)
         if sent := [task for task, error in zip(group, result.errors, strict=True) if not error]:
             hit("celery.published")
             self._record_sent(sent, second_copy, copies=result.copies)

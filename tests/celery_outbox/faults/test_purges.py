@@ -3,6 +3,7 @@
 import pytest
 from kombu import Connection
 
+from tests.support.celery_outbox.plugins import register_plugins
 from tests.support.celery_outbox.site import APP
 from tests.support.celery_outbox.site_scenarios import ON_EACH_BROKER, overlapping
 from tests.support.deadlines import GENEROUS_S
@@ -44,7 +45,9 @@ def test_raw_purge_is_held_until_it_is_sent_again(site):
 @overlapping
 def test_purge_command_and_a_discard_cancel_tasks(site):
     site.send("plain", "command", "command", copies=3)
-    purge = site.start("purge", "-m", "celery", "--app", APP, "purge", "-f", "--queues=command")
+    register_plugins(site.folder)
+    command = "-m", "celery", "--app", APP, "purge", "--force", "--queues=command"
+    purge = site.start("purge", *command, path=site.folder)
     assert purge.popen.wait(GENEROUS_S) == 0, purge.log()
     site.send("plain", "discarded", "discarded")
     assert operate(site, "discard", "discarded") == 1

@@ -44,6 +44,7 @@ def settled(site, key):
     return site.wait(lambda: site.sql(f"SELECT state, reason FROM {of_task} <> 'saved'", key))[0]
 
 
+@pytest.mark.core(1)
 @pytest.mark.guarantee(name="celery-outbox")
 @pytest.mark.parametrize("route", ROUTES)
 def test_killed_caller_leaves_at_most_one_copy(site, route):

@@ -336,6 +336,19 @@ def test_discard_cancels_after_its_commit(shop, unique_tasks, cancelled):
         assert reader.default_channel.queue_purge(shop.queue) == 4
 
 
+def test_discard_does_not_cancel_a_message_that_no_claim_would_stop(shop, cancelled):
+    def run(value):
+        return value
+
+    with transaction.atomic():
+        shop.task(run, name="shop.batched", Strategy="celery_batches:strategy").delay("batched")
+        shop.echo.delay("ordinary")
+
+    discard_all()
+
+    assert values(cancelled) == ["ordinary"]
+
+
 def test_discard_imports_the_projects_tasks(shop, unique_tasks, tmp_path, monkeypatch):
     singleton, _ = unique_tasks
     with transaction.atomic():

@@ -7,7 +7,7 @@ import pytest
 from django.db import transaction
 from kombu import Exchange, Queue
 
-from coordination.celery_outbox.sending import publishing, transactions
+from coordination.celery_outbox.sending import publishing, uncommitted
 from coordination.celery_outbox.sweeper import job
 from coordination.connections import celery_broker
 from coordination.connections.celery_broker import Broker
@@ -96,9 +96,10 @@ def test_caller_skips_the_rows_that_another_sender_has(outbox, shop, clocks, mon
         for state in ("sent", "running", "succeeded", "discarded"):
             rows(state).update(state=state)
 
-    monkeypatch.setattr(transactions, "hit", overtake_caller)
+    monkeypatch.setattr(uncommitted, "hit", overtake_caller)
     with transaction.atomic():
         outbox.delay("leased", "lease ended", "sent", "running", "succeeded", "discarded", "free")
+        transaction.savepoint_rollback(transaction.savepoint())  # so the caller reads its rows
         clocks.now_s += age_s
 
     assert shop.waiting() == (["free"] if age_s < OLD_S else ["lease ended", "free"])

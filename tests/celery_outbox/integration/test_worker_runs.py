@@ -198,7 +198,7 @@ def test_claim_is_flushed_and_so_is_an_ending_whose_loss_would_repeat_effects(
     flushed, run_statement = [], PortableSql.rows
 
     def note(self, sql, **params):
-        if "starts + 1" in sql or "'succeeded'" in sql:
+        if ("starts + 1" in sql or "'succeeded'" in sql) and "copies" not in params:
             flushed.append("{unflushed}" not in sql)
         return run_statement(self, sql, **params)
 

@@ -115,6 +115,8 @@ def read_only_transaction():
 
 
 def resend():
+    from coordination.celery_outbox.sweeper import surroundings
+
     def has_noticed_both():
         messages(state="sent", losses=0, crashes=0).update(due_us=0)
         messages(state="running", crashes=0, starts=1, losses=0).update(due_us=0)
@@ -123,8 +125,9 @@ def resend():
 
     plain.apply_async(["vanished"], task_id="vanished")
     until(messages(task_id="vanished", state="sent").exists)
+    surroundings.watch()  # which plants the marker
     with broker.queues() as client:
-        client.delete(settings.CELERY_TASK_DEFAULT_QUEUE)
+        client.delete(settings.CELERY_TASK_DEFAULT_QUEUE, *client.keys("concord.*.marker"))
     with override_settings(COORDINATION=settings.COORDINATION | {"ENCRYPTION": settings.DECRYPTED}):
         with redirect_stdout(StringIO()) as report:
             call_command("concord", "reencrypt")

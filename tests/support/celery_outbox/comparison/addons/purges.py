@@ -2,11 +2,8 @@
 
 import subprocess
 import sys
-import tomllib
-from importlib.metadata import distributions
 from pathlib import Path
 
-from tests.released import ROOT
 from tests.support.celery_outbox.comparison import tasks
 from tests.support.celery_outbox.comparison.steps import Phase, step, succeeds
 from tests.support.celery_outbox.comparison.tasks import HAS_CONCORD, add, app
@@ -16,25 +13,14 @@ from tests.support.celery_outbox.comparison.workload import (
     wait_for_depth,
     wait_for_end,
 )
+from tests.support.celery_outbox.plugins import register_plugins
 
 QUEUE = "purged"
 
 
-def register_plugins():
-    """Give processes in this folder the Celery plugins that installing a checkout would."""
-    if any(distributions(name="django-concord")):
-        return
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    plugins = project["entry-points"].get("celery.commands", {})
-    lines = ["[celery.commands]", *(f"{name} = {path}" for name, path in plugins.items())]
-    (folder := Path("plugins-0.dist-info")).mkdir()
-    (folder / "METADATA").write_text("Name: plugins\nVersion: 0\n")
-    (folder / "entry_points.txt").write_text("\n".join(lines))
-
-
 def purge_by_command():
     if HAS_CONCORD:
-        register_plugins()
+        register_plugins(Path())
     command = "-m", "celery", "--app", tasks.__name__, "purge", "--force", f"--queues={QUEUE}"
     subprocess.run([sys.executable, *command], check=True)
 

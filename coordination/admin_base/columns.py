@@ -13,7 +13,7 @@ from django.utils import timezone
 from django.utils.html import format_html
 from django.utils.translation import gettext
 
-from coordination.security.redaction import redact_record
+from coordination.security.redaction import HiddenValue, redact_record, revealed
 from coordination.security.tracebacks import redact_traceback
 from coordination.translatable import Text
 
@@ -89,15 +89,19 @@ def unmasked_value(column: Any, row: Any) -> Text | None:
     if (read := getattr(column, "read", None)) is None:
         return None
     value = read(row)
-    return None if _masked(column.__name__, value) == value else display_value(value)
+    return None if _masked(column.__name__, value) == value else display_value(revealed(value))
 
 
 def encodable(value: Any) -> Any:
     """Replace lone surrogates, which cannot be sent in a response."""
+    if isinstance(value, HiddenValue):
+        return HiddenValue(shown=encodable(value.shown), real=encodable(value.real))
     return json.loads(json.dumps(value, ensure_ascii=False, default=repr).encode(errors="replace"))
 
 
 def _masked(name: str, value: Any) -> Any:
+    if isinstance(value, HiddenValue):
+        value = value.shown
     return redact_traceback(value) if name == "traceback" else redact_record({name: value})[name]
 
 

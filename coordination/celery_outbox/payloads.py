@@ -1,5 +1,7 @@
 """Converts between a message and the `payload` of its row."""
 
+from collections.abc import Mapping
+
 from coordination.celery_outbox.encryption_contexts import of_payload
 from coordination.connections.celery_messages import EncodedMessage
 from coordination.security.encryption import decrypt_bytes, encrypt_bytes
@@ -13,3 +15,15 @@ def to_payload(message: EncodedMessage, row_id: str) -> bytes:
 def from_payload(payload: bytes | memoryview, row_id: str) -> EncodedMessage:
     """Return the stored message, whose body stays encoded. Raises DecryptionFailed."""
     return EncodedMessage.load(decrypt_bytes(bytes(payload), of_payload(row_id)))
+
+
+def first_that_fit(sizes: Mapping[str, int], bytes_max: int) -> dict[str, int]:
+    """Return the first rows whose payloads have `bytes_max` in all, or else the very first."""
+    chosen: dict[str, int] = {}
+    total = 0
+    for row_id, size in sizes.items():
+        total += size
+        if chosen and total > bytes_max:
+            break
+        chosen[row_id] = size
+    return chosen

@@ -3,7 +3,7 @@
 A statement names its parameters, and may use `%(node)s` and these placeholders:
 
 - `{now}`: the database's time in microseconds;
-- `{greatest}`: that function;
+- `{greatest}` and `{least}`: those functions;
 - `{among}`: a test for membership in the parameter `among`, a list of str;
 - `{unflushed}`: a true condition that lets the commit return before it is on disk;
 - `{insert}` and `{unless_present}`: the two ends of an INSERT that skips an existing key.
@@ -30,6 +30,7 @@ T = TypeVar("T")
 DEADLINE_MS: Final = 2_000
 _STANDARD: Final = {
     "greatest": "GREATEST",
+    "least": "LEAST",
     "unflushed": "1 = 1",
     "insert": "INSERT INTO",
     "unless_present": "ON CONFLICT DO NOTHING",
@@ -51,6 +52,7 @@ _DIALECTS: Final = {
         **_STANDARD,
         "now": "CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER)",
         "greatest": "MAX",
+        "least": "MIN",
     },
 }
 

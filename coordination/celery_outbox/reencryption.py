@@ -9,7 +9,7 @@ from django.db.models import QuerySet
 
 from coordination import conf
 from coordination.celery_outbox import encryption_contexts
-from coordination.celery_outbox.core.states import AWAITING_OPERATOR, UNFINISHED
+from coordination.celery_outbox.core.states import REPAIRABLE, UNFINISHED, WITH_ERROR, CeleryState
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.connections.django_db.introspection import has_table
@@ -20,16 +20,18 @@ from coordination.security.reencryption import ScannedBatch, ValueLocation
 from coordination.security.value_visits import visit_bytes
 
 PAGE_ROWS: Final = 200
+_WITH_PAYLOAD: Final = (*UNFINISHED, *REPAIRABLE, CeleryState.DISCARDED)
 
 
 def locations() -> list[ValueLocation]:
-    """Return the payloads and the results of each database. Does no I/O."""
+    """Return the payloads, tracebacks and results of each database. Does no I/O."""
     found = []
     for using in connections.settings:
-        messages = CeleryMessage.objects.using(using).filter(
-            node=conf.current().node, state__in=UNFINISHED + AWAITING_OPERATOR
-        )
-        found.append(_location(messages, "payload", encryption_contexts.of_payload))
+        messages = CeleryMessage.objects.using(using).filter(node=conf.current().node)
+        with_payload = messages.filter(state__in=_WITH_PAYLOAD)
+        found.append(_location(with_payload, "payload", encryption_contexts.of_payload))
+        with_error = messages.filter(state__in=WITH_ERROR)
+        found.append(_location(with_error, "failure", encryption_contexts.of_failure))
         found.append(
             _location(InboxRecord.objects.using(using), "result", encryption_contexts.of_result)
         )

@@ -19,7 +19,8 @@ from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 
 WAIT_S: Final = 10.0
 """How long either side waits for the other. The main process gives a statement less time."""
-_DATAGRAM_MAX: Final = 4_096
+_DATAGRAM_MAX: Final = 1 << 18
+"""Enough for an ending with the longest traceback."""
 _STATEMENT: Final = b"statement"
 
 
@@ -51,6 +52,7 @@ class Relay:
         self._endings_in, self._endings_out = socket.socketpair(type=socket.SOCK_DGRAM)
         self._statements_in.settimeout(None)
         self._endings_in.setblocking(False)
+        self._buffer = memoryview(bytearray(_DATAGRAM_MAX))
         self._thread = runtime.start_thread(self._serve, "concord-celery-relay", joined=False)
         runtime.register(after_fork=self._close_receivers)
         self._inodes = self._read_inodes()
@@ -106,10 +108,11 @@ class Relay:
     # The side of the main process
 
     def endings(self) -> Iterator[RunEnding]:
-        """Yield the endings that children have sent. Each sends its own before its result."""
+        """Yield the endings that children have sent, each before its result. Not thread-safe."""
         with suppress(OSError):  # as soon as none is left
             while True:
-                yield RunEnding.from_json(_load(self._endings_in.recv(_DATAGRAM_MAX)))
+                size = self._endings_in.recv_into(self._buffer)
+                yield RunEnding.from_json(_load(bytes(self._buffer[:size])))
 
     def close(self) -> None:
         """Run the statements that have arrived, and stop."""
@@ -122,7 +125,7 @@ class Relay:
 
     def _serve(self) -> None:
         while True:
-            kind, descriptors, *_ = socket.recv_fds(self._statements_in, _DATAGRAM_MAX, 1)
+            kind, descriptors, *_ = socket.recv_fds(self._statements_in, len(_STATEMENT), 1)
             if kind != _STATEMENT:
                 return
             for descriptor in descriptors:  # none if this process has too many open files

@@ -8,7 +8,7 @@ from typing import Final
 from coordination import conf
 from coordination.celery_outbox.core import transitions
 from coordination.celery_outbox.core.loss_rules import LEASE_US
-from coordination.celery_outbox.core.states import COPY_DAYS, UNFINISHED, CeleryState
+from coordination.celery_outbox.core.states import COPY_DAYS, UNFINISHED, WITH_ERROR, CeleryState
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.connections.postgresql.index_hint import BY_INDEX
 
@@ -17,7 +17,9 @@ INDEXED_TABLE: Final = f"{TABLE} {BY_INDEX}"
 LEASE_END: Final = f"{{now}} + {LEASE_US}"
 WAIT_END: Final = f"{{greatest}}(eta_us, {{now}}) + {LEASE_US}"
 """When a message that is sent now should have reached a worker's pool."""
-_COPY_US: Final = COPY_DAYS * 24 * 3600 * 1_000_000
+COPY_US: Final = COPY_DAYS * 24 * 3600 * 1_000_000
+UNREPORTED_US: Final = 2**61
+"""Added to `due_us` until Celery knows of a discard. So no release prunes the row before that."""
 
 
 def update(
@@ -25,6 +27,12 @@ def update(
 ) -> str:
     """Return the UPDATE that applies an event, and then other changes, where a row allows it."""
     sets = ", ".join(filter(None, [assignments(event, to), changes]))
+    return f"UPDATE {INDEXED_TABLE} SET {sets} WHERE ({where}) AND {allows(event)}"
+
+
+def update_only(event: MessageEvent, changes: str, *, where: str) -> str:
+    """Like `update`, without the assignments that usually come with the event's state."""
+    sets = f"{changes}, state = {target(event)}"
     return f"UPDATE {INDEXED_TABLE} SET {sets} WHERE ({where}) AND {allows(event)}"
 
 
@@ -54,11 +62,21 @@ def ending(state: CeleryState) -> str:
     """Return the assignments that give a row its last state."""
     if state in (CeleryState.LOST, CeleryState.HELD):
         return f"due_us = {{now}}, ended_us = {{now}}, is_suspect = false, state = '{state}'"
+    due_us = kept_until("{now}", expects_copy=state in (CeleryState.REVOKED, CeleryState.DISCARDED))
+    failed_ttl_us = conf.current().celery_failed_ttl_ms * 1000
+    if not failed_ttl_us or state not in WITH_ERROR:
+        sets = f"due_us = {due_us}, payload = NULL, failure = NULL"
+    elif state is CeleryState.FAILED:
+        sets = f"due_us = {{now}} + {failed_ttl_us}"
+    else:
+        sets = f"due_us = {{least}}({due_us}, {{now}} + {failed_ttl_us}), payload = NULL"
+    return f"{sets}, ended_us = {{now}}, is_suspect = false, state = '{state}'"
+
+
+def kept_until(ended_us: str, *, expects_copy: bool = False) -> str:
+    """Return until when an ended row must exist, so that a worker drops a copy of its message."""
     ttl_us = conf.current().op_id_ttl_ms * 1000
-    kept_us = f"{{greatest}}(eta_us, {{now}}) + {max(ttl_us, _COPY_US)}"
-    if state not in (CeleryState.REVOKED, CeleryState.DISCARDED):
-        kept_us = f"CASE WHEN sends > 1 THEN {kept_us} ELSE {{now}} + {ttl_us} END"
-    return (
-        f"due_us = {kept_us}, ended_us = {{now}}, payload = NULL, is_suspect = false, "
-        f"state = '{state}'"
-    )
+    with_copy = f"{{greatest}}(eta_us, {ended_us}) + {max(ttl_us, COPY_US)}"
+    if expects_copy:
+        return with_copy
+    return f"CASE WHEN sends > 1 THEN {with_copy} ELSE {ended_us} + {ttl_us} END"

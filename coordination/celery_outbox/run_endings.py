@@ -24,6 +24,8 @@ class RunEnding(NamedTuple):
     """When a rerun is due."""
     is_crash: bool = False
     once_record: OnceRecord | None = None
+    failure: str = ""
+    """The row's `failure`, in Base64."""
 
     def to_json(self) -> dict[str, Any]:
         """Return the values that `from_json` reads."""

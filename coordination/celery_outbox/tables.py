@@ -26,6 +26,8 @@ class CeleryMessage(models.Model):
     payload = models.BinaryField(null=True)
     # The class of an exception, or a `LossReason`.
     error = ExactTextField(max_length=255, db_default="")
+    # A `StoredFailure`, encrypted under ENCRYPTION.
+    failure = models.BinaryField(null=True)
     # A `SweepReason`: why it was last sent again, held or ended without a run.
     reason = ExactTextField(max_length=32, db_default="")
 
@@ -54,6 +56,7 @@ class CeleryMessage(models.Model):
     started_us = models.BigIntegerField(db_default=0)
     ended_us = models.BigIntegerField(db_default=0)
     # When the lease ends, or the ended row is pruned. For a lost or held row, when it became that.
+    # A discarded row of which Celery does not know yet has `UNREPORTED_US` added.
     due_us = models.BigIntegerField()
 
     class Meta:

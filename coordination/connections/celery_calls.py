@@ -1,5 +1,6 @@
 """Reads the calls of tasks from a Celery message."""
 
+import json as plain_json
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
@@ -18,6 +19,48 @@ class DecodedCall(NamedTuple):
     kwargs: dict[str, Any] | None = None
 
 
+class JsonCall(NamedTuple):
+    """The "args" and the "kwargs" of a message."""
+
+    plain: dict[str, Any]
+    typed: dict[str, Any]
+    """With kombu's types, such as dates, as the task gets them."""
+
+
+def read_json_call(message: EncodedMessage) -> JsonCall | None:
+    """Return the arguments of a stored message, or None unless its body is JSON."""
+    try:
+        text = _json_text(message)
+        bodies = [] if text is None else [plain_json.loads(text), json.loads(text)]
+    except Exception:  # noqa: BLE001 - each codec has errors of its own
+        return None
+    calls = []
+    for body in bodies:
+        match body:
+            case [args, kwargs, _] | {"args": args, "kwargs": kwargs}:  # protocols 2 and 1
+                calls.append({"args": args, "kwargs": kwargs})
+    return JsonCall(*calls) if calls else None
+
+
+def leave_chord(options: dict[str, Any]) -> None:
+    """Make a request, and the rest of its chain, no part of a chord."""
+    options.pop("chord", None)
+    for step in options.get("chain") or ():
+        _leave_chord_in(step)
+
+
+def _leave_chord_in(canvas: Any) -> None:
+    match canvas:
+        case [*members]:
+            for member in members:
+                _leave_chord_in(member)
+        case {"options": dict(options), "kwargs": dict(parts)}:
+            leave_chord(options)
+            # A later chord's header reports to its own body.
+            kind = canvas.get("subtask_type")
+            _leave_chord_in(kind and parts.get("body" if kind == "chord" else "tasks"))
+
+
 def read_calls(name: str, message: EncodedMessage) -> list[DecodedCall]:
     """Return the message's own call, and then those that follow it in a chain or a chord."""
     match _decode(message):
@@ -27,7 +70,7 @@ def read_calls(name: str, message: EncodedMessage) -> list[DecodedCall]:
             pass
         case _:
             return [DecodedCall(name, message.task_id)]
-    return [DecodedCall(name, message.task_id, list(args), kwargs), *_successors(embedded)]
+    return [DecodedCall(name, message.task_id, list(args), kwargs), *successors(embedded)]
 
 
 def _decode(message: EncodedMessage) -> Any:
@@ -36,15 +79,21 @@ def _decode(message: EncodedMessage) -> Any:
     try:
         if message.uncompressed:  # this process has encoded it
             return serialization.loads(message.uncompressed, kind, encoding, accept=[kind])
-        if kind != "application/json":
-            return None
-        method = message.headers.get("compression")
-        return json.loads(compression.decompress(message.body, method) if method else message.body)
+        text = _json_text(message)
+        return None if text is None else json.loads(text)
     except Exception:  # noqa: BLE001 - each codec has errors of its own
         return None
 
 
-def _successors(options: Any) -> Iterator[DecodedCall]:
+def _json_text(message: EncodedMessage) -> bytes | None:
+    if message.options["content_type"] != "application/json":
+        return None
+    method = message.headers.get("compression")
+    return bytes(compression.decompress(message.body, method)) if method else message.body
+
+
+def successors(options: Any) -> Iterator[DecodedCall]:
+    """Yield the calls in the "chain" and the "chord" of a request, or of a signature's options."""
     # A link is left out, because the members of a group share it, and another may still call it.
     yield from _calls_in((options.get("chain") or [])[::-1])
     yield from _calls_in(options.get("chord"))
@@ -60,4 +109,4 @@ def _calls_in(canvas: Any) -> Iterator[DecodedCall]:
         case {"task": name, "args": args, "kwargs": kwargs, "options": dict(options)}:
             if task_id := options.get("task_id"):
                 yield DecodedCall(name, task_id, list(args), kwargs)
-            yield from _successors(options)
+            yield from successors(options)

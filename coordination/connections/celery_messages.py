@@ -19,6 +19,9 @@ from coordination.connections.celery_deliveries import QUEUE_HEADER
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
 
+FIRST_TRY_HEADER: Final = "concord_after_failure"
+"""Marks the message of a task that has failed before, and starts anew."""
+_LONG_AGO: Final = "2000-01-01T00:00:00+00:00"
 _SENDERS_OPTIONS: Final = ("retry", "retry_policy", "timeout", "confirm_timeout", "mandatory")
 _ROUTING_HEADERS: Final = ("x-delay", "CC", "BCC")
 """With these, RabbitMQ keeps a message outside any queue, or copies it to further queues."""
@@ -112,6 +115,20 @@ class EncodedMessage:
             return ""
         exchange, key = self.options["exchange"], self.options.get("routing_key") or ""
         return celery_routes.destination(app, exchange, key, self.declared).queue
+
+    def as_first_try(self) -> Self:
+        """Return the message with all its retries left, and without a countdown or an expiry."""
+        return self._due_now({"retries": 0, "expires": None, FIRST_TRY_HEADER: True})
+
+    def as_expired(self) -> Self:
+        """Return a message whose task any Celery worker revokes, instead of running it."""
+        return self._due_now({"expires": _LONG_AGO})
+
+    def _due_now(self, headers: Mapping[str, Any]) -> Self:
+        options = {key: value for key, value in self.options.items() if key != "expiration"}
+        kept = {key: value for key, value in self.headers.items() if key != "x-delay"}
+        eta = _LONG_AGO if self._is_natively_delayed else None  # `publish` then skips the delay
+        return replace(self, options=options | {"headers": {**kept, "eta": eta, **headers}})
 
     def with_reply_queue(self, app: Any) -> Self:
         """Add the declaration that the result backend `rpc://` makes for each call."""

@@ -6,6 +6,7 @@ it to an action.
 
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from django.core.exceptions import ImproperlyConfigured
@@ -22,6 +23,19 @@ _USER_FIELDS: Final = frozenset(
 _DEPTH_MAX: Final = 200
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HiddenValue:
+    """A value for which the application has given a substitute. Masking leaves only that."""
+
+    shown: Any
+    real: Any = field(repr=False)
+
+
+def revealed(value: Any) -> Any:
+    """Return what an operator with the permission `view_payload` may see of a value."""
+    return value.real if isinstance(value, HiddenValue) else value
+
+
 def redact(value: Any) -> Any:
     """Mask the secrets in an application's JSON-like value.
 
@@ -29,6 +43,8 @@ def redact(value: Any) -> Any:
     `password=...` inside strings.
     """
     pattern = _pattern()
+    if isinstance(value, HiddenValue):
+        value = value.shown
     return value if pattern is None else _redact(value, pattern, by_key=True, depth=0)
 
 

@@ -5,15 +5,20 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
-from coordination.celery_outbox.core.states import AWAITING_OPERATOR, DISCARDABLE
+from coordination.celery_outbox.core.states import DISCARDABLE, REPAIRABLE, WITH_ERROR, CeleryState
 from coordination.celery_outbox.operator.arguments import CallArguments, read_arguments
+from coordination.celery_outbox.operator.failures import error_line_of, shown_traceback
 from coordination.celery_outbox.row_changes import messages
+from coordination.celery_outbox.tables import CeleryMessage
+from coordination.security.tracebacks import ERROR_CHARS_MAX, redact_traceback
 
+from ..event_log.failures import FailureRow
 from ..task_results.live import TaskSections
 from .rows import CeleryMessageRow
 from .table import read_each
 
 MESSAGE_ROWS: Final = 100
+FAILURE_ROWS: Final = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,16 +32,39 @@ class CeleryTaskDetail:
     @property
     def open_rows(self) -> list[CeleryMessageRow]:
         """The messages that an operator can still discard."""
-        return [row for row in self.rows if row.state in DISCARDABLE]
+        return [row for row in self.rows if row.state in (*DISCARDABLE, CeleryState.FAILED)]
 
     @property
     def can_resend(self) -> bool:
-        """Whether a message is lost or held."""
-        return any(row.state in AWAITING_OPERATOR for row in self.rows)
+        """Whether a message has failed, or is lost or held."""
+        return any(row.state in REPAIRABLE for row in self.rows)
 
     def to_detail_json(self) -> dict[str, Any]:
         """Return the facts after whose change the page must be rendered again."""
         return {"messages": [f"{row.id} {row.state} {row.sends} {row.starts}" for row in self.rows]}
+
+    def failed_runs(self) -> list[CeleryMessage]:
+        """Return the latest stored rows whose run has raised an error, newest first."""
+        ids = [row.id for row in self.rows if row.state in WITH_ERROR][:FAILURE_ROWS]
+        if not ids:
+            return []
+        results = read_each(lambda using: list(messages(using).filter(pk__in=ids).defer("payload")))
+        found = (stored for rows in results.found.values() for stored in rows)
+        return sorted(found, key=lambda stored: -stored.created_us)
+
+    def failures(self) -> list[FailureRow]:
+        """Return the errors of `failed_runs`, with their secrets masked."""
+        return [
+            FailureRow(
+                error=error_line_of(stored, chars_max=ERROR_CHARS_MAX),
+                traceback=redact_traceback(shown_traceback(stored)),
+                attempt=stored.retries + 1,
+                worker=stored.worker,
+                at_ms=stored.ended_us // 1000,
+            )
+            for stored in self.failed_runs()
+            if stored.error
+        ]
 
     def arguments(self) -> CallArguments | None:
         """Return the unmasked arguments of the newest message that still has them."""
@@ -64,7 +92,7 @@ def find_celery_task(task_id: str) -> CeleryTaskDetail:
 
     def read(using: str) -> list[CeleryMessageRow]:
         # Without a limit and an order, only the index on the id can serve this.
-        stored = messages(using).filter(task_id=task_id).defer("payload")
+        stored = messages(using).filter(task_id=task_id).defer("payload", "failure")
         return [CeleryMessageRow.of(each, using) for each in stored]
 
     if not task_id.isprintable():

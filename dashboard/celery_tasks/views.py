@@ -7,6 +7,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_safe
 
 from coordination import conf
+from coordination.celery_outbox.core.states import WITH_ERROR
 
 from ..format.timestamps import now_ms
 from ..limits import BODY_CHARS
@@ -42,7 +43,7 @@ def celery_task_list(request: HttpRequest) -> HttpResponse:
 @require_safe
 @viewer_required
 def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
-    """Render a task's messages and its arguments."""
+    """Render a task's messages, errors and arguments."""
     task = find_celery_task(task_id)
     if not task.rows:
         text = _("No result of task {id} was found. It may have been pruned.").format(id=task_id)
@@ -51,6 +52,7 @@ def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
             text = message.format(aliases=", ".join(task.unreadable))
         raise Http404(text)
     arguments = task.arguments()
+    failures = task.failures()
     return render_page(
         request,
         "celery-task.html",
@@ -64,6 +66,11 @@ def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
         unreadable=task.unreadable,
         args=arguments and format_value(arguments.args),
         kwargs=arguments and format_value(arguments.kwargs),
+        has_payload=arguments is not None,
+        failures=failures,
+        error=failures[0].error
+        if failures and task.rows[0].state in WITH_ERROR
+        else task.rows[0].error,
         chars_max=BODY_CHARS,
     )
 

@@ -10,6 +10,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from coordination.caches.observe.records import CacheRecord
+from coordination.celery_outbox.operator.failures import read_traceback
 from coordination.django_tasks import progress
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.details import find_task, task_values
@@ -123,7 +124,10 @@ def _task(result_id: str) -> Values:
 
 
 def _celery_task(task_id: str) -> Values:
-    if arguments := find_celery_task(task_id).arguments():
+    task = find_celery_task(task_id)
+    for stored in task.failed_runs():
+        yield _("Traceback"), read_traceback(stored) or ""
+    if arguments := task.arguments():
         yield _("Positional arguments"), arguments.args
         yield _("Keyword arguments"), arguments.kwargs
 

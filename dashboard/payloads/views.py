@@ -14,7 +14,7 @@ from coordination.admin_base.operator_actions import ActionAttempt
 from coordination.admin_base.reveal import audited_reveal
 from coordination.audit.actions import Action
 from coordination.exceptions import CoordinationError
-from coordination.security.redaction import redact
+from coordination.security.redaction import redact, revealed
 
 from ..package import reverse_page
 from ..web.actions import action_view, redirect_with_message
@@ -30,7 +30,7 @@ def reveal(request: HttpRequest, attempt: ActionAttempt, kind: str) -> HttpRespo
     try:
         with audited_reveal(request, "dashboard", kind=kind, name=name):
             values = [
-                (label, _as_text(value))
+                (label, _as_text(revealed(value)))
                 for label, value in source.read(name)
                 if redact(value) != value
             ]

@@ -19,7 +19,7 @@ from coordination.django_tasks.operator.details import due_at, find_task, task_v
 from coordination.django_tasks.operator.last_errors import error_line
 from coordination.django_tasks.operator.task_groups import GroupAddress, groups_of
 from coordination.django_tasks.tables import TaskRow
-from coordination.security.redaction import redact, redact_text
+from coordination.security.redaction import HiddenValue, redact, redact_text
 from coordination.security.tracebacks import ERROR_CHARS_MAX, redact_traceback
 
 from ..event_log.failures import FailureRow
@@ -191,7 +191,9 @@ def _is_ending(error: dict[str, str]) -> bool:
 
 def format_value(value: Any) -> FormattedValue:
     """Return a value for display, with its secrets masked."""
-    text = json.dumps(redact(value), ensure_ascii=False, indent=2)
+    masked = redact(value)
+    is_substitute = isinstance(value, HiddenValue) and isinstance(masked, str)
+    text = masked if is_substitute else json.dumps(masked, ensure_ascii=False, indent=2)
     # A lone surrogate cannot be sent in a response.
     printable = text[:BODY_CHARS].encode(errors="backslashreplace").decode()
     return FormattedValue(text=printable, is_cut=len(text) > BODY_CHARS)

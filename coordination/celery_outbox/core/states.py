@@ -40,8 +40,12 @@ UNFINISHED: Final = (CeleryState.SAVED, CeleryState.SENT, CeleryState.RUNNING)
 AWAITING_OPERATOR: Final = (CeleryState.LOST, CeleryState.HELD)
 """These keep their payload, and are never pruned."""
 ENDED: Final = tuple(each for each in CeleryState if each not in UNFINISHED + AWAITING_OPERATOR)
-"""These have no payload."""
+"""Of these, only a failed row keeps its payload."""
+WITH_ERROR: Final = (CeleryState.FAILED, CeleryState.RETRIED)
+"""These keep their traceback for CELERY_FAILED_TTL."""
 DISCARDABLE: Final = (CeleryState.SAVED, CeleryState.SENT, *AWAITING_OPERATOR)
+REPAIRABLE: Final = (*AWAITING_OPERATOR, CeleryState.FAILED)
+"""An operator can send these again, or discard them."""
 
 
 class LossReason(StrEnum):

@@ -12,6 +12,7 @@ from coordination.celery_outbox.core.states import (
     DISCARDABLE,
     ENDED,
     UNFINISHED,
+    WITH_ERROR,
     CeleryState,
 )
 
@@ -73,10 +74,18 @@ class MessageEvent(Enum):
     """A purge or a limit of its queue has removed the message."""
     HOLD_FOREIGN = auto()
     """No sweeper watches the broker for which the row was made."""
+    REPORT_DISCARD = auto()
+    """Celery learns that an operator has discarded the task."""
+    FORGET_FAILURE = auto()
+    """CELERY_FAILED_TTL is over, but a copy of the message may still arrive."""
     PRUNE = auto()
 
     SEND_AGAIN = auto()
+    SUPERSEDE = auto()
+    """A failed task is sent again, with a new row."""
     DISCARD = auto()
+    DISMISS = auto()
+    """A failed task is discarded."""
 
 
 class MessageTransition(NamedTuple):
@@ -149,10 +158,14 @@ TRANSITIONS: Final[Mapping[MessageEvent, MessageTransition]] = {
     MessageEvent.HAND_OVER: _move([_SENT], _HANDED_OVER),
     MessageEvent.CONFIRM_DROP: _move([_SENT], _DISCARDED),
     MessageEvent.HOLD_FOREIGN: _move([_SAVED, _SENT], _HELD),
+    MessageEvent.REPORT_DISCARD: _move([_DISCARDED], _DISCARDED),
+    MessageEvent.FORGET_FAILURE: _move(WITH_ERROR, *WITH_ERROR),
     MessageEvent.PRUNE: _move(ENDED),
     # An operator.
     MessageEvent.SEND_AGAIN: _move(AWAITING_OPERATOR, _SAVED),
+    MessageEvent.SUPERSEDE: _move([_FAILED], _RETRIED),
     MessageEvent.DISCARD: _move(DISCARDABLE, _DISCARDED),
+    MessageEvent.DISMISS: _move([_FAILED], _DISCARDED),
 }
 
 

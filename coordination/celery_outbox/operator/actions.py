@@ -18,18 +18,23 @@ from coordination.admin_base.task_actions import (
     posted_task_ids,
 )
 from coordination.audit.actions import Action
-from coordination.celery_outbox.core.states import AWAITING_OPERATOR, DISCARDABLE
+from coordination.celery_outbox.core.states import DISCARDABLE, REPAIRABLE, CeleryState
 from coordination.celery_outbox.operator.databases import in_each
 from coordination.celery_outbox.operator.interventions import change_messages
 from coordination.celery_outbox.row_changes import messages
 from coordination.connections.django_db.connecting import one_line
 from coordination.exceptions import StoreUnavailable
 
+_DISCARDABLE: Final = (*DISCARDABLE, CeleryState.FAILED)
 CHANGES: Final = {
     Action.RESEND_CELERY_TASK: TaskChange(
-        states=AWAITING_OPERATOR,
-        rule=_("Only lost and held tasks whose arguments are stored can be sent again."),
-        effect=_("A lost task may have done part of its work, which it then repeats."),
+        states=REPAIRABLE,
+        rule=_("Only failed, lost and held tasks whose arguments are stored can be sent again."),
+        effect=_(
+            "A failed or lost task may have done part of its work, which it then repeats. A failed "
+            "task keeps its id, its retries start anew, and its chain goes on. A chord that has "
+            "already failed stays failed."
+        ),
         title=ngettext_lazy("Send {count} task again", "Send {count} tasks again", "count"),
         done=ngettext_lazy(
             "The sweeper will send {count} task again.",
@@ -38,9 +43,12 @@ CHANGES: Final = {
         ),
     ),
     Action.DISCARD_CELERY_TASK: TaskChange(
-        states=DISCARDABLE,
-        rule=_("Only saved, sent, lost and held tasks can be discarded."),
-        effect=_("A discarded task never runs, and its arguments are deleted."),
+        states=_DISCARDABLE,
+        rule=_("Only waiting, failed, lost and held tasks can be discarded."),
+        effect=_(
+            "A discarded task never runs, and its arguments are deleted. If it has no result yet, "
+            "it ends as revoked, and its chord fails."
+        ),
         title=ngettext_lazy("Discard {count} task", "Discard {count} tasks", "count"),
         done=ngettext_lazy("Discarded {count} task.", "Discarded {count} tasks.", "count"),
     ),
@@ -73,11 +81,11 @@ def _change_tasks(attempt: ActionAttempt, ids: list[str]) -> ActionResult:
 send_again = operator_action(
     Action.RESEND_CELERY_TASK,
     posted_task_ids,
-    AdminAction("send_again", _("Send again"), applies=lambda row: row.state in AWAITING_OPERATOR),
+    AdminAction("send_again", _("Send again"), applies=lambda row: row.state in REPAIRABLE),
 )(_change_tasks)
 
 discard = operator_action(
     Action.DISCARD_CELERY_TASK,
     posted_task_ids,
-    AdminAction("discard", _("Discard"), applies=lambda row: row.state in DISCARDABLE),
+    AdminAction("discard", _("Discard"), applies=lambda row: row.state in _DISCARDABLE),
 )(_change_tasks)

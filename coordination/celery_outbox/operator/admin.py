@@ -14,6 +14,7 @@ from coordination import conf
 from coordination.admin_base.columns import AdminColumns, encodable
 from coordination.admin_base.task_admin import BulkTaskAdmin
 from coordination.celery_outbox.operator.explanations import explain
+from coordination.celery_outbox.operator.failures import read_traceback
 from coordination.celery_outbox.operator.labels import STATE_LABELS
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.django_db.introspection import writable_aliases
@@ -34,7 +35,7 @@ def _argument(name: str) -> Callable[[Any], object]:
     return read
 
 
-# The names `args` and `kwargs` select how a value is masked.
+# The names `args`, `kwargs` and `traceback` select how a value is masked.
 MESSAGE = AdminColumns(
     {
         "task_id": _("Id"),
@@ -45,6 +46,7 @@ MESSAGE = AdminColumns(
         "sends": _("Sends"),
         "starts": _("Starts"),
         "error": _("Error"),
+        "traceback": _("traceback"),
         "reason": _("Reason"),
         "worker": _("Worker"),
         "args": _("Positional arguments"),
@@ -57,6 +59,7 @@ MESSAGE = AdminColumns(
     },
     labels={"state": STATE_LABELS},
     readers={
+        "traceback": lambda row: read_traceback(row) or "",
         "reason": lambda row: str(explain(row) or ""),
         **{name: _argument(name) for name in ("args", "kwargs")},
         **{
@@ -130,7 +133,7 @@ class CeleryTaskAdmin(BulkTaskAdmin):
     ordering = ("-created_us",)
     fieldsets = (
         MESSAGE.fieldset(None, "task_id", "task", "state", "reason", "error", "queue", "worker"),
-        MESSAGE.fieldset(None, "retries", "sends", "starts", "args", "kwargs"),
+        MESSAGE.fieldset(None, "retries", "sends", "starts", "args", "kwargs", "traceback"),
         MESSAGE.fieldset(_("Times"), "created_us", "eta_us", "sent_us", "started_us", "ended_us"),
     )
     actions_module = "coordination.celery_outbox.operator.actions"
@@ -146,7 +149,7 @@ class CeleryTaskAdmin(BulkTaskAdmin):
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         from coordination.celery_outbox.row_changes import messages  # not needed at start-up
 
-        return messages(_listed_database(request.GET.get("database"))).defer("payload")
+        return messages(_listed_database(request.GET.get("database"))).defer("payload", "failure")
 
     def get_object(self, request: HttpRequest, object_id: str, from_field: Any = None) -> Any:
         if not object_id.isprintable():

@@ -1,35 +1,58 @@
-"""Reads a message's arguments for display. It runs no deserializer of Celery's."""
+"""Reads a message's arguments for display. It decodes no body that is not JSON."""
 
 import json
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from coordination.celery_outbox.tables import CeleryMessage
 from coordination.exceptions import DecryptionFailed
+from coordination.security.redaction import HiddenValue, redact
+
+_to_json: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 
 class CallArguments(NamedTuple):
-    """The unmasked arguments of a task."""
+    """The unmasked arguments of a task. Each is JSON, a `HiddenValue`, or Celery's text for it."""
 
     args: Any
     kwargs: Any
 
 
-def read_arguments(row: CeleryMessage) -> CallArguments | None:
-    """Return the arguments if they are stored as uncompressed JSON, and can be decrypted.
-
-    The headers `argsrepr` and `kwargsrepr` are no substitute: their secrets cannot be recognized.
-    """
-    from coordination.celery_outbox import payloads  # it imports Celery
+def read_arguments(row: Any) -> CallArguments | None:
+    """Return the arguments in a row's `payload`, if it has one that can be decrypted."""
+    # These import Celery.
+    from coordination.celery_outbox import hidden_arguments, payloads
+    from coordination.connections import celery_calls
 
     if row.payload is None:
         return None
     try:
-        message = payloads.from_payload(row.payload, row.pk)
-        is_json = message.options.get("content_type") == "application/json"
-        body = json.loads(message.body) if is_json and not message.headers.get("compression") else 0
+        message = payloads.from_payload(row.payload, row.id)
+        headers = message.headers
+        if (call := celery_calls.read_json_call(message)) is None:
+            texts = hidden_arguments.texts(headers)
+            return CallArguments(**texts) if len(texts) == len(CallArguments._fields) else None
+        shown = hidden_arguments.substitutes(headers, call.typed)
+        values = {}
+        for name, real in call.plain.items():
+            visible = shown[name] if name in shown else hidden_arguments.without_hidden(real)
+            values[name] = real if visible == real else HiddenValue(shown=visible, real=real)
     except (DecryptionFailed, ValueError, TypeError, RecursionError):
         return None
-    match body:
-        case [args, kwargs, _] | {"args": args, "kwargs": kwargs}:  # protocols 2 and 1
-            return CallArguments(args, kwargs)
-    return None
+    return CallArguments(**values)
+
+
+def masked_line(row: Any) -> str | None:
+    """Return a text such as `7, to="ann"`, which a viewer may see and search, or None."""
+    if (arguments := read_arguments(row)) is None:
+        return None
+    args, kwargs = redact(arguments.args), redact(arguments.kwargs)
+    parts = list(map(_to_json, args)) if isinstance(args, list) else _unless_empty(args)
+    if isinstance(kwargs, dict):
+        parts += (f"{key}={_to_json(value)}" for key, value in kwargs.items())
+    else:
+        parts += _unless_empty(kwargs)
+    # A lone surrogate cannot be sent in a response.
+    return ", ".join(parts).encode(errors="backslashreplace").decode()
+
+
+def _unless_empty(text: object) -> list[str]:
+    return [] if text in (None, "", "()", "[]", "{}") else [str(text)]

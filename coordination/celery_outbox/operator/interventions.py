@@ -97,7 +97,10 @@ def _change_batch(
             for row_id, state, lacks_payload in locked.values_list("pk", "state", is_empty)
             if state in states and not (lacks_payload and action is Action.RESEND_CELERY_TASK)
         ]
-        _OPERATIONS[action](rows.filter(pk__in=eligible))
+        if _OPERATIONS[action](rows.filter(pk__in=eligible)) < len(eligible):
+            # The payload of a failed task could not be decrypted.
+            after = dict(rows.filter(pk__in=eligible).values_list("pk", "state"))
+            eligible = [row_id for row_id in eligible if after[row_id] not in states]
     return eligible
 
 

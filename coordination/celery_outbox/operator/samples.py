@@ -8,7 +8,7 @@ from django.db.models import QuerySet
 
 from coordination import conf
 from coordination.celery_outbox.core.loss_rules import NEVER
-from coordination.celery_outbox.core.states import CeleryState
+from coordination.celery_outbox.core.states import WITH_ERROR, CeleryState
 from coordination.celery_outbox.row_changes import messages
 from coordination.celery_outbox.tables import CeleryMessage
 
@@ -35,14 +35,17 @@ def ended_since(
 ) -> EndedSample:
     """Return about the latest `limit` rows of each of these `ENDED` states.
 
-    Such a row is due at a fixed time after its end. That time is longer if the message was sent
-    twice, so those rows form a second range, which must not crowd out the first.
+    Such a row is due at a fixed time after its end. That time differs if the row keeps an error,
+    or its message was sent twice. So there are several ranges, and none may crowd out another.
     """
-    ttl_us = conf.current().op_id_ttl_ms * 1000
+    settings = conf.current()
     parts, complete_from_us = [], 0
     for state in states:
         latest = by_due(using, state).reverse()
-        for after_us, until_us in pairwise((since_us + ttl_us, now_us + ttl_us, NEVER)):
+        failed_ttl_ms = settings.celery_failed_ttl_ms if state in WITH_ERROR else 0
+        ttls_us = sorted({ms * 1000 for ms in (settings.op_id_ttl_ms, failed_ttl_ms) if ms})
+        ends_us = (now_us + ttl_us for ttl_us in ttls_us)
+        for after_us, until_us in pairwise((since_us + ttls_us[0], *ends_us, NEVER)):
             candidates = latest.filter(due_us__gt=after_us, due_us__lte=until_us)
             # This reads only the index, and the second query then at most one row of the table.
             for due_us in candidates.values_list("due_us", flat=True)[limit : limit + 1]:

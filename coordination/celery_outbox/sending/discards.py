@@ -8,9 +8,10 @@ from celery import current_app
 from django.db import connections, transaction
 
 from coordination.celery_outbox import payloads
+from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.outgoing import OWN_STRATEGY_HEADER
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import INDEXED_TABLE
+from coordination.celery_outbox.row_sql import INDEXED_TABLE, allows
 from coordination.celery_outbox.sending import cancellations
 from coordination.celery_outbox.sending.cancellations import CancelledMessage, CancelReason
 from coordination.celery_outbox.signals import task_cancelled
@@ -23,10 +24,11 @@ from coordination.exceptions import DecryptionFailed
 BATCH_ROWS: Final = 500
 BATCH_BYTES: Final = 4 * 1024 * 1024
 
-# A message without a queue names no row, so a copy of it may run despite the discard.
+# A message without a queue names no row, so a copy of it may run despite the discard. A failed
+# task has had its ending.
 _SUMMARIES: Final = f"""
 SELECT id, task, task_id, starts, COALESCE(LENGTH(payload), 0) FROM {INDEXED_TABLE}
-WHERE id {{among}} AND queue <> ''"""
+WHERE id {{among}} AND queue <> '' AND {allows(MessageEvent.DISCARD)}"""
 _PAYLOADS: Final = f"SELECT id, payload FROM {INDEXED_TABLE} WHERE id {{among}}"
 
 
@@ -55,7 +57,7 @@ def discard(
     sql = PortableSql(using)
     total = 0
     for batch, concerned in _batches(sql, ids):
-        stored = _payloads_of(sql, concerned)  # which the update deletes
+        stored = _payloads_of(sql, concerned)  # which the sweeper may delete at once
         discarded = set(update(batch))
         total += len(discarded)
         ended = (_read(row, stored.get(row.id), reason) for row in concerned if row.id in discarded)

@@ -15,6 +15,7 @@ from celery import Celery
 from django.db import connections
 
 from coordination import conf
+from coordination.celery_outbox import hidden_arguments
 from coordination.celery_outbox.core import patterns
 from coordination.celery_outbox.core.row_header import HEADER
 from coordination.celery_outbox.message_runs import current_run
@@ -74,6 +75,8 @@ def _send_task(app: Any, send_task: Callable[..., Any], name: str, *args: Any, *
     if testmode.active() and (using is None or is_mocked):
         return send_task(name, *args, **given)
 
+    if options.get("retries") and (inherited := _substitutes_of_retry(app, name, options)):
+        options["headers"] = {**(options.get("headers") or {}), hidden_arguments.HEADER: inherited}
     producer = RecordingProducer()
     options |= {"producer": producer, "publisher": None, "connection": None, "retry": False}
     result = sending.without_subscribing(partial(send_task, name, **options), app=app)
@@ -86,6 +89,15 @@ def _send_task(app: Any, send_task: Callable[..., Any], name: str, *args: Any, *
             task.is_from_receiver = cancellations.is_in_receiver()
         _hand_over(task, using)
     return result
+
+
+def _substitutes_of_retry(app: Any, name: str, options: Mapping[str, Any]) -> dict[str, str]:
+    """Return the `argsrepr` and `kwargsrepr` of the running task, which `retry()` drops."""
+    current = app.current_task
+    if not current or (current.name, current.request.id) != (name, options.get("task_id")):
+        return {}
+    request = vars(current.request)
+    return hidden_arguments.substitutes(request, request)
 
 
 def _unlock_of(task: OutgoingTask, options: Mapping[str, Any]) -> Unlock | None:

@@ -72,7 +72,7 @@ def _sent_sql(*, sent_us: str, is_unsent: str) -> str:
 UPDATE {INDEXED_TABLE} SET
     due_us = CASE
         WHEN {is_unsent} THEN {{greatest}}(eta_us, {{now}}) + {LEASE_US}
-        WHEN sends + %(copies)s > 1 AND ({is_ended})
+        WHEN sends + %(copies)s > 1 AND ({is_ended}) AND payload IS NULL AND failure IS NULL
             THEN {{greatest}}(due_us, {{now}} + {COPY_DAYS * 24 * 3600 * 1_000_000})
         ELSE due_us END,
     sends = sends + %(copies)s,
@@ -147,10 +147,20 @@ class SavedMessages:
         )
         return sorted((TakenRow(*row) for row in rows), key=lambda row: -row.age_us)
 
-    def read_payload(self, row_id: str, *, skipped: int, bytes_max: int) -> bytes:
-        """Return a part of a payload. It is empty if the row has ended meanwhile."""
-        part = self._sql.value(_READ_PAYLOAD, id=row_id, start=skipped + 1, bytes=bytes_max)
-        return bytes(part or b"")
+    def whole_payload(self, row_id: str, head: bytes | None, size: int, bytes_max: int) -> bytes:
+        """Read what follows the first `bytes_max`, in parts that each meet the deadline.
+
+        Raises ValueError if the row has ended meanwhile, because the body would be truncated.
+        """
+        parts = [head]
+        parts += (
+            self._sql.value(_READ_PAYLOAD, id=row_id, start=skipped + 1, bytes=bytes_max)
+            for skipped in range(bytes_max, size, bytes_max)
+        )
+        payload = b"".join(bytes(part or b"") for part in parts)
+        if len(payload) != size:
+            raise ValueError("its payload has changed while it was read")
+        return payload
 
     def begin_publish(self, ids: Sequence[str]) -> set[str]:
         """Mark rows as unconfirmed, and renew their lease. Return those that were not yet."""

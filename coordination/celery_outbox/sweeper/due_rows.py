@@ -4,7 +4,7 @@ import logging
 from typing import Final
 
 from coordination.celery_outbox.core.states import CeleryState
-from coordination.celery_outbox.sweeper import saved_rows, surroundings
+from coordination.celery_outbox.sweeper import discarded_rows, saved_rows, surroundings
 from coordination.celery_outbox.sweeper.broker_records import UNWATCHED_US, BrokerAddresses
 from coordination.celery_outbox.sweeper.due_times import FirstDue
 from coordination.celery_outbox.sweeper.repository import DueMessages
@@ -39,9 +39,16 @@ def sweep(using: str, first_due: FirstDue, *, now_us: int, batch_size: int) -> i
     sent = saved_rows.send(
         using, batch_size=batch_size, brokers=brokers.own, due_after_us=first_saved_us - 1
     )
-    if first_due.ended_us is None:
-        return sent
-    return max(sent, rows.prune(now_us, first_us=first_due.ended_us))
+    sizes = [sent]
+    if first_due.discarded_us is not None:
+        sizes.append(
+            discarded_rows.report(
+                using, batch_size=batch_size, other_brokers=brokers.others, now_us=now_us
+            )
+        )
+    if first_due.ended_us is not None:
+        sizes.append(rows.prune(now_us, first_us=first_due.ended_us))
+    return max(sizes)
 
 
 def _hold_unwatched(

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from coordination.celery_outbox.core.states import ENDED, UNFINISHED, CeleryState
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import TABLE, has_state
+from coordination.celery_outbox.row_sql import TABLE, UNREPORTED_US, has_state
 from coordination.connections.postgresql.index_hint import BY_INDEX
 from coordination.runtime import clock
 
@@ -38,6 +38,8 @@ class FirstDue(NamedTuple):
     sent_us: int | None
     running_us: int | None
     ended_us: int | None
+    discarded_us: int | None
+    """Of a discard that Celery does not know of."""
 
 
 _KINDS: Final = {
@@ -58,16 +60,29 @@ def _first_of(kind: str) -> str:
     return f"(SELECT min(due_us) FROM ({firsts}) of_{kind})"
 
 
-_FIRST_DUE: Final = f"SELECT {{now}}, {', '.join(map(_first_of, _KINDS))} {BY_INDEX}"
+def _first_unreported(node: str, before_us: int | str) -> str:
+    return (
+        f"(SELECT due_us - {UNREPORTED_US} FROM {TABLE} "
+        f"WHERE node = {node} AND {has_state(CeleryState.DISCARDED)} "
+        f"AND due_us BETWEEN {UNREPORTED_US} AND {UNREPORTED_US} + {before_us} "
+        "ORDER BY due_us LIMIT 1)"
+    )
+
+
+_FIRSTS: Final = (*map(_first_of, _KINDS), _first_unreported("%(node)s", "{now}"))
+_FIRST_DUE: Final = f"SELECT {{now}}, {', '.join(_FIRSTS)} {BY_INDEX}"
 _STATES: Final = " UNION ALL ".join(f"SELECT '{state}' AS state" for state in UNFINISHED + ENDED)
 
 
 def poll_sql(node: str, *, is_enabled: bool) -> str:
     """Return PostgreSQL's query for the time at which `DueSearch.find` is next needed."""
-    first = f"SELECT due_us FROM {TABLE} WHERE node = '{node}' AND state = s.state"  # no quotes
-    next_due = (
-        f"SELECT to_timestamp(min(({first} ORDER BY due_us LIMIT 1)) / 1e6) FROM ({_STATES}) s"
+    quoted = f"'{node}'"  # a node's name has no quotes
+    first = (
+        f"SELECT due_us FROM {TABLE} WHERE node = {quoted} AND state = s.state "
+        f"AND due_us < {UNREPORTED_US} ORDER BY due_us LIMIT 1"
     )
+    unreported = _first_unreported(quoted, UNREPORTED_US)
+    next_due = f"SELECT to_timestamp(LEAST(min(({first})), {unreported}) / 1e6) FROM ({_STATES}) s"
     if not is_enabled:  # the hint affects all that is polled, and the table no longer grows
         return next_due
     return f"SELECT CASE WHEN {_HAS_OLD_SNAPSHOT} THEN now() ELSE ({next_due}) END {BY_INDEX}"
@@ -89,7 +104,7 @@ class DueSearch:
         ((now_us, *found),) = sql.rows(_FIRST_DUE, **self._start_us(is_costly=is_costly))
         self._floors_us = {
             kind: min(now_us - OVERLAP_US, now_us if due_us is None else due_us)
-            for kind, due_us in zip(_KINDS, found, strict=True)
+            for kind, due_us in zip(_KINDS, found, strict=False)
         }
         return FirstDue(*found), now_us
 

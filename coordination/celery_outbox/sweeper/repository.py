@@ -8,7 +8,13 @@ from typing import Any, Final
 from coordination.celery_outbox import portable_sql, row_sql
 from coordination.celery_outbox.core.loss_rules import HOLD_US
 from coordination.celery_outbox.core.reasons import SweepReason
-from coordination.celery_outbox.core.states import CRASHES_MAX, ENDED, CeleryState, LossReason
+from coordination.celery_outbox.core.states import (
+    CRASHES_MAX,
+    ENDED,
+    WITH_ERROR,
+    CeleryState,
+    LossReason,
+)
 from coordination.celery_outbox.core.transitions import TRANSITIONS, MessageEvent
 from coordination.celery_outbox.core.vanishing import GoneMessage
 from coordination.celery_outbox.portable_sql import PortableSql
@@ -73,7 +79,7 @@ _HELD_BY: Final = f"""
 SELECT id {_SENT} AND due_us BETWEEN {{now}} AND {{now}} + {HOLD_US} AND owner = %(holder)s
 ORDER BY due_us LIMIT %(limit)s"""
 _EXPIRED: Final = " UNION ALL ".join(
-    f"SELECT id FROM (SELECT id {_OF_NODE} AND {has_state(state)} AND {_OVERDUE} "
+    f"SELECT * FROM (SELECT id, state {_OF_NODE} AND {has_state(state)} AND {_OVERDUE} "
     f"ORDER BY due_us LIMIT %(limit)s) of_{state}"
     for state in ENDED
 )
@@ -86,6 +92,14 @@ _PURGED: Final = f"reason = '{SweepReason.PURGED}'"
 _DISCARD_PURGED: Final = row_sql.update(
     MessageEvent.CONFIRM_DROP, _PURGED, where=f"id {{among}} AND {_IS_OVERDUE}"
 )
+
+
+def _forget_failure_sql() -> str:
+    until_us = row_sql.kept_until("ended_us")
+    return f"""
+UPDATE {INDEXED_TABLE} SET due_us = {until_us}, payload = NULL, failure = NULL
+WHERE id {{among}} AND {row_sql.allows(MessageEvent.FORGET_FAILURE)} AND due_us + 0 <= {{now}}
+    AND {until_us} > {{now}}"""
 
 
 def has_outbox(using: str) -> bool:
@@ -193,9 +207,12 @@ class DueMessages:
     def prune(self, now_us: int, *, first_us: int = 0) -> int:
         """Delete a batch of the ended rows whose time is up, and return their number."""
         params = {"first_us": first_us, "now_us": now_us, "limit": BATCH_SIZE}
-        if ids := self._ids(f"{_EXPIRED} LIMIT %(limit)s", **params):
-            self._sql.change(_PRUNE, among=ids)
-        return len(ids)
+        rows = self._sql.rows(f"{_EXPIRED} LIMIT %(limit)s", **params)
+        if with_error := [id_ for id_, state in rows if state in WITH_ERROR]:
+            self._sql.change(_forget_failure_sql(), among=with_error)
+        if rows:
+            self._sql.change(_PRUNE, among=[id_ for id_, _ in rows])
+        return len(rows)
 
     def _lane(self, queue: str, priority: int) -> dict[str, Any]:
         return {"queue": queue, "priority": priority, "among": self._brokers}

@@ -31,7 +31,7 @@ def send(using: str, *, batch_size: int, brokers: Sequence[str], due_after_us: i
     rows = SavedMessages(using)
     if not (due := rows.due(limit=batch_size, brokers=brokers, after_us=due_after_us)):
         return 0
-    sizes = _first_that_fit(due)
+    sizes = payloads.first_that_fit(due, BATCH_BYTES)
     app = surroundings.projects_app()
     known = consumers.read(using, brokers)
     # A larger row is alone. It gets a second for each part, to be read and again to be published.
@@ -43,7 +43,8 @@ def send(using: str, *, batch_size: int, brokers: Sequence[str], due_after_us: i
     tasks = {}
     for row in taken:
         try:
-            message = payloads.from_payload(_whole_payload(rows, row, sizes[row.id]), row.id)
+            payload = rows.whole_payload(row.id, row.payload, sizes[row.id], BATCH_BYTES)
+            message = payloads.from_payload(payload, row.id)
         except (DecryptionFailed, ValueError, TypeError) as error:
             logger.warning("The Celery task %s stays in the outbox: %s", row.task, error)
             rows.postpone([row.id], error, delay_s=UNREADABLE_RETRY_S + extra_s)
@@ -59,31 +60,6 @@ def send(using: str, *, batch_size: int, brokers: Sequence[str], due_after_us: i
         if not batch.publish():
             return 0
     return len(due) if len(sizes) == len(due) else batch_size
-
-
-def _first_that_fit(sizes: Mapping[str, int]) -> dict[str, int]:
-    """Return the first rows that have `BATCH_BYTES` in all, or else the very first."""
-    chosen: dict[str, int] = {}
-    total = 0
-    for row_id, size in sizes.items():
-        total += size
-        if chosen and total > BATCH_BYTES:
-            break
-        chosen[row_id] = size
-    return chosen
-
-
-def _whole_payload(rows: SavedMessages, row: TakenRow, size: int) -> bytes:
-    """Read the rest of a large payload in parts, so that each statement meets its deadline."""
-    parts = [bytes(row.payload or b"")]
-    parts += (
-        rows.read_payload(row.id, skipped=skipped, bytes_max=BATCH_BYTES)
-        for skipped in range(BATCH_BYTES, size, BATCH_BYTES)
-    )
-    payload = b"".join(parts)
-    if len(payload) != size:  # a truncated body would be published
-        raise ValueError("its payload has changed while it was read")
-    return payload
 
 
 def _settle_unconfirmed(

@@ -16,7 +16,7 @@ from coordination import conf
 from coordination.celery_outbox import relay
 from coordination.celery_outbox.core.derived_ids import name_callbacks
 from coordination.celery_outbox.core.row_header import RowHeader
-from coordination.celery_outbox.core.states import CRASHES_MAX, CeleryState
+from coordination.celery_outbox.core.states import CRASHES_MAX, WITH_ERROR, CeleryState
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.message_runs import (
     MessageRun,
@@ -28,12 +28,13 @@ from coordination.celery_outbox.once.decorator import has_once
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.sending import autocommit
 from coordination.celery_outbox.sending.new_rows import NewMessages
-from coordination.celery_outbox.worker import requests
+from coordination.celery_outbox.worker import failed_runs, requests
 from coordination.celery_outbox.worker.repository import (
     ClaimedMessages,
     GrantedClaim,
 )
 from coordination.connections import celery_compat
+from coordination.connections.celery_messages import FIRST_TRY_HEADER
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.database_waits import outlast_outage
 from coordination.connections.django_db import tenants
@@ -51,6 +52,8 @@ def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[st
     row = requests.row_of(request)
     # The task must not pass these on. The main process may share the dict, and still needs them.
     visible = {k: v for k, v in request.items() if k not in requests.PRIVATE_KEYS}
+    if request.get(FIRST_TRY_HEADER):
+        run_task = partial(_run_anew, task, run_task)
     is_unrecorded = request.get(requests.GRANT_KEY, True) is None
     if row is None or is_unrecorded or row.using not in connections.settings:
         return _run(MessageRun(), partial(run_task, visible))
@@ -59,8 +62,8 @@ def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[st
         logger.info("Dropped a second copy of the Celery task %s[%s].", task.name, request["id"])
         return celery_compat.ignored_outcome()
     hit("celery.claimed")
-    claimed = _ClaimedRun(task, row, *claim, has_main_process=requests.GRANT_KEY in request)
-    if claimed.ends_unstarted(request):
+    claimed = _ClaimedRun(task, request, row, *claim)
+    if claimed.ends_unstarted():
         return celery_compat.ignored_outcome()
     for kind in ("callbacks", "errbacks"):
         name_callbacks(visible.get(kind), f"{row.id} {kind}")
@@ -74,6 +77,11 @@ def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[st
         _ENDINGS.get(state, CeleryState.FAILED if raised else CeleryState.SUCCEEDED), raised
     )
     return outcome
+
+
+def _run_anew(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[str, Any]) -> Any:
+    failed_runs.start_anew(task, request)
+    return run_task(request)
 
 
 def _claim_here(
@@ -103,13 +111,14 @@ class _ClaimedRun:
     def __init__(
         self,
         task: Any,
+        request: dict[str, Any],
         row: RowHeader,
         owner: str,
         granted: GrantedClaim,
-        *,
-        has_main_process: bool,
     ) -> None:
+        has_main_process = requests.GRANT_KEY in request
         self._task = task
+        self._request = request
         self._granted = granted
         self._relay = relay.current() if has_main_process else None
         self._ending = RunEnding(
@@ -122,7 +131,7 @@ class _ClaimedRun:
             may_postpone=has_main_process and granted.has_payload,
         )
 
-    def ends_unstarted(self, request: dict[str, Any]) -> bool:
+    def ends_unstarted(self) -> bool:
         """End the rerun of a `@once` task if an earlier run has sent its retry, or may have.
 
         The rerun could find the retry's record, succeed too, and repeat the successors.
@@ -130,7 +139,7 @@ class _ClaimedRun:
         if not self.run.crashes or not has_once(self._task):
             return False
         rows = NewMessages(conf.current().transactions.using)
-        has_retried = partial(rows.exists, retry_row_id(self._ending.id, request))
+        has_retried = partial(rows.exists, retry_row_id(self._ending.id, self._request))
         try:
             timeout_s = 0 if self.run.may_postpone else math.inf
             waiter = f"The Celery task {self._task.name}"
@@ -160,9 +169,13 @@ class _ClaimedRun:
             return ending._replace(event=MessageEvent.RERUN if is_acked else MessageEvent.REQUEUE)
         cause = error.exc if isinstance(error, Retry) and error.exc is not None else error
         name = "" if cause is None or state is CeleryState.IGNORED else type(cause).__name__[:255]
+        failure = ""
+        if cause is not None and state in WITH_ERROR:
+            failure = failed_runs.describe(cause, self._request, ending.id)
         return ending._replace(
             state=state,
             error=name,
+            failure=failure,
             is_flushed=bool(task.acks_late) and not has_once(task),
             once_record=self.run.once_record,
         )

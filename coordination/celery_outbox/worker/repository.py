@@ -2,11 +2,12 @@
 
 import json
 import logging
+from base64 import b64decode
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from coordination import conf
 from coordination.celery_outbox import row_sql
@@ -163,15 +164,21 @@ class ClaimedMessages:
 
     def finish(self, ending: RunEnding, *, is_late: bool = False) -> None:
         """Save an ending. One that `is_late` leaves alone a row that has moved on."""
-        params = {"id": ending.id, "owner": ending.owner, "error": ending.error}
+        params: dict[str, Any] = {"id": ending.id, "owner": ending.owner, "error": ending.error}
         if ending.event is MessageEvent.END_RUN:
             where = _MAY_END + (" AND owner = %(owner)s" if is_late else "")
             where += "" if ending.is_flushed else " AND {unflushed}"
-            sql = f"UPDATE {INDEXED_TABLE} SET {_end_sets(ending.state)} WHERE {where}"
-            is_saved = self._sql.change(sql, **params)
+            sets = _end_sets(ending.state)
+            keeps_error = bool(ending.failure and conf.current().celery_failed_ttl_ms)
+            if keeps_error:
+                sets += ", failure = %(failure)s"
+                params["failure"] = b64decode(ending.failure)
+            is_saved = self._sql.change(
+                f"UPDATE {INDEXED_TABLE} SET {sets} WHERE {where}", **params
+            )
             if is_saved and (record := ending.once_record):
                 # Another database's outage must not hold up this one's tasks.
-                _shorten(record, must_succeed=record.using == ending.using)
+                _shorten(record, must_succeed=record.using == ending.using, has_failed=keeps_error)
             return
         if ending.event is MessageEvent.RELEASE and not is_late:
             self._sql.change(_FENCE, **params)
@@ -197,7 +204,8 @@ class ClaimedMessages:
         records: dict[str, list[dict[str, object]]] = defaultdict(list)
         for ending in endings:
             once = ending.once_record
-            if ending.event is MessageEvent.END_RUN and (not once or once.using == ending.using):
+            is_plain = ending.event is MessageEvent.END_RUN and not ending.failure
+            if is_plain and (not once or once.using == ending.using):
                 records[str(ending.state)].append(_record(ending, _END_COLUMNS))
                 if once:
                     records["inbox"].append({"ended_id": ending.id, "ended_key": once.key.hex})
@@ -206,7 +214,9 @@ class ClaimedMessages:
         if not records:
             return set(), {}
         is_flushed = bool(claims) or any(ending.is_flushed for ending in endings)
-        sql = _batch_sql(tuple(sorted(records)), is_flushed, conf.current().op_id_ttl_ms)
+        settings = conf.current()
+        ttls_ms = settings.op_id_ttl_ms, settings.celery_failed_ttl_ms
+        sql = _batch_sql(tuple(sorted(records)), is_flushed, *ttls_ms)
         params = {name: json.dumps(values) for name, values in records.items()}
         changed = {
             owner: GrantedClaim(*row) for owner, *row in self._sql.rows(sql, among=ids, **params)
@@ -252,10 +262,12 @@ class ClaimedMessages:
         self._sql.change_in_batches(_END_HOLD, ids, BATCH_SIZE, holder=holder)
 
 
-def _shorten(record: OnceRecord, *, must_succeed: bool) -> None:
+def _shorten(record: OnceRecord, *, must_succeed: bool, has_failed: bool) -> None:
     """Let the record of a `@once` task expire, now that its saved ending rules out a rerun."""
+    # An operator can send a failed task again, and its message may then wait in a queue.
+    extra_ms = conf.current().celery_failed_ttl_ms + row_sql.COPY_US // 1000 if has_failed else 0
     try:
-        inbox.shorten([record.key], using=record.using)
+        inbox.shorten([record.key], using=record.using, extra_ms=extra_ms)
     except DATABASE_ERRORS as error:
         if must_succeed and is_transient(error):
             raise  # the ending is then saved again
@@ -277,7 +289,7 @@ def _record(source: object, columns: Mapping[str, str]) -> dict[str, object]:
 
 
 @lru_cache(maxsize=64)
-def _batch_sql(parts: tuple[str, ...], is_flushed: bool, ttl_ms: int) -> str:
+def _batch_sql(parts: tuple[str, ...], is_flushed: bool, ttl_ms: int, _failed_ttl_ms: int) -> str:
     """Return the statement for these parts: "claims", "inbox", and the states of endings."""
     inbox_update = [_SHORTEN.format(ttl_ms=ttl_ms)] if "inbox" in parts else []
     parts = tuple(part for part in parts if part != "inbox")

@@ -11,12 +11,13 @@ from coordination.celery_outbox.once.decorator import has_once
 from coordination.celery_outbox.sending.interception import covers
 from coordination.celery_outbox.worker.repository import ClaimRequest, GrantedClaim
 from coordination.connections import celery_bindings
+from coordination.connections.celery_messages import FIRST_TRY_HEADER
 
 WORKER_KEY: Final = "concord_worker"
 """The entry with which a worker's main process adds its name to a request."""
 GRANT_KEY: Final = "concord_grant"
 """The entry with the claim that the main process has made, or None if it could make none."""
-PRIVATE_KEYS: Final = (HEADER, WORKER_KEY, GRANT_KEY)
+PRIVATE_KEYS: Final = (HEADER, WORKER_KEY, GRANT_KEY, FIRST_TRY_HEADER)
 _ACKS_EARLY: Final = "_concord_acks_early"
 
 

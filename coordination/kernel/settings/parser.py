@@ -40,7 +40,7 @@ OP_ID_TTL_S = 86_400
 ENVELOPE_TTL_S = 14_400
 """Outlasts redeliveries by a Redis broker, each of which takes an hour by default."""
 _ENVELOPE_TTL_S_MIN = 3_600
-RETENTION_S = HISTORY_S = 7 * 86_400
+RETENTION_S = HISTORY_S = CELERY_FAILED_TTL_S = 7 * 86_400
 _ROOT = "COORDINATION"
 KEYS = (
     *("NODE", "STORES", "ROUTES", "DEFAULT", "TRANSACTIONS", "PARTICIPANTS", "LOCKS", "QUEUES"),
@@ -48,7 +48,7 @@ KEYS = (
     *("HTTP_PARTICIPANTS", "HTTP_CALLERS", "HISTORY", "METRICS_TOKEN", "ALERTS"),
     *("SIGNING", "ENCRYPTION", "REDACT", "READ_ONLY", "AUDIT_KEYS", "TRUSTED_PROXIES"),
     *("DURABLE_DATABASES", "ATOMIC_DATABASES", "NEVER_PREPARE", "UNSAFE_SEQUENTIAL_COMMIT"),
-    *("CREATE_GROUPS", "CELERY_OUTBOX"),
+    *("CREATE_GROUPS", "CELERY_OUTBOX", "CELERY_FAILED_TTL"),
 )
 SECTION_KEYS: Mapping[str, tuple[str, ...]] = {
     "TRANSACTIONS": (
@@ -111,6 +111,9 @@ def parse_settings(
         ),
         atomic_databases=_database_list(top, "ATOMIC_DATABASES", databases),
         celery_outbox=_celery_outbox(top),
+        celery_failed_ttl_ms=duration(
+            top, "CELERY_FAILED_TTL", CELERY_FAILED_TTL_S, _ROOT, zero=True
+        ),
         never_prepare=_database_list(top, "NEVER_PREPARE", databases),
         unsafe_sequential_commit=validators.flag(
             top, "UNSAFE_SEQUENTIAL_COMMIT", default=False, where=_ROOT

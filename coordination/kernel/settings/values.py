@@ -255,6 +255,8 @@ class Settings:
     """The aliases in DATABASES that behave as one database for `atomic()`, each listed once."""
     celery_outbox: tuple[str, ...]
     """The patterns of the Celery tasks that are saved before they are sent. `!` excludes."""
+    celery_failed_ttl_ms: int
+    """How long a failed Celery task keeps its arguments and its error. With 0, it keeps neither."""
     never_prepare: tuple[str, ...]
     """The aliases in DATABASES that a block treats as unable to prepare a transaction."""
     unsafe_sequential_commit: bool

@@ -1,4 +1,4 @@
-"""List the lost, held or waiting tasks of CELERY_OUTBOX, send them again or discard them."""
+"""List the unsuccessful or waiting tasks of CELERY_OUTBOX, send them again or discard them."""
 
 import json
 import sys
@@ -27,6 +27,7 @@ from coordination.management.command_origin import command_origin
 _STATES: Final = {
     "lost": (CeleryState.LOST,),
     "held": (CeleryState.HELD,),
+    "failed": (CeleryState.FAILED,),
     "waiting": (CeleryState.SAVED, CeleryState.SENT),
 }
 _FILTERS: Final = ("queue", "task", "task_id")
@@ -44,8 +45,8 @@ class _MatchingTasks:
 def add_arguments(parser: ArgumentParser) -> None:
     """Add the command's options."""
     parser.epilog = (
-        "It covers every database. Without an action, the exit status is 1 if it lists a lost or "
-        "held task."
+        "It covers every database. Without an action, the exit status is 1 if it lists a lost, "
+        "held or failed task."
     )
     actions = parser.add_mutually_exclusive_group()
     actions.add_argument(
@@ -53,14 +54,16 @@ def add_arguments(parser: ArgumentParser) -> None:
         dest="action",
         action="store_const",
         const=Action.RESEND_CELERY_TASK,
-        help="Make the sweeper send the tasks again. A lost task may have done part of its work.",
+        help="Make the sweeper send the tasks again. A failed or lost task may have done part of "
+        "its work. A chord that has already failed stays failed.",
     )
     actions.add_argument(
         "--discard",
         dest="action",
         action="store_const",
         const=Action.DISCARD_CELERY_TASK,
-        help="Delete the tasks' arguments. They never run, even if the broker still has them.",
+        help="Delete the tasks' arguments. They never run, even if the broker still has them, "
+        "and end as after Celery's `revoke()`.",
     )
     parser.add_argument(
         "--state",
@@ -112,7 +115,8 @@ def _check_action(
     try:
         if "waiting" in names and options["action"] is Action.RESEND_CELERY_TASK:
             raise InvalidArgument(
-                "--state waiting cannot be sent again, because it is on its way. Use lost or held."
+                "--state waiting cannot be sent again, because it is on its way. Use lost, held "
+                "or failed."
             )
         if "waiting" in names and not filters:
             raise InvalidArgument(

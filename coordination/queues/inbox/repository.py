@@ -136,23 +136,23 @@ def _end_sessions(key: UUID, older_than_ms: int, using: str) -> list[bool]:
     return [row[0] for row in _pool(using).rows(_END_ATTEMPT, params, deadline_ms=DEADLINE_MS)]
 
 
-def shorten(keys: Sequence[UUID], *, using: str) -> None:
-    """Let the records of up to `BATCH_SIZE` acked messages expire after `OP_ID_TTL`.
+def shorten(keys: Sequence[UUID], *, using: str, extra_ms: int = 0) -> None:
+    """Let the records of up to `BATCH_SIZE` acked messages expire after `OP_ID_TTL` + `extra_ms`.
 
     Any thread may call this. It leaves none of Django's connections open that was closed.
     """
     if database.is_postgresql(using):
         array = f"{{{','.join(key.hex for key in keys)}}}"
-        params = (conf.current().op_id_ttl_ms, array)
+        params = (conf.current().op_id_ttl_ms + extra_ms, array)
         _pool(using).rows(_SHORTEN, params, deadline_ms=DEADLINE_MS)
         return
     with brief_session(using):
-        shorten_in_session(keys, using=using)
+        shorten_in_session(keys, using=using, extra_ms=extra_ms)
 
 
-def shorten_in_session(keys: Sequence[UUID], *, using: str) -> None:
+def shorten_in_session(keys: Sequence[UUID], *, using: str, extra_ms: int = 0) -> None:
     """Like `shorten`, on the caller's Django connection and in its transaction."""
-    ttl = timedelta(milliseconds=conf.current().op_id_ttl_ms)
+    ttl = timedelta(milliseconds=conf.current().op_id_ttl_ms + extra_ms)
     InboxRecord.objects.using(using).filter(key__in=keys).update(forget_at=Now() + ttl)
 
 

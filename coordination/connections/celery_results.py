@@ -1,0 +1,63 @@
+"""Reads and changes the states of tasks in Celery's result backend."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, TypeVar
+
+from celery import states
+from celery.backends.base import DisabledBackend
+from django.db import connections
+
+from coordination.connections.celery_broker import BoundedCall, CallThreads
+
+T = TypeVar("T")
+
+_threads: Final = CallThreads()
+
+
+def is_shared(backend: Any) -> bool:
+    """Return whether any process can read and store a result."""
+    return not isinstance(backend, DisabledBackend) and not is_private(backend)
+
+
+def is_private(backend: Any) -> bool:
+    """Return whether results are replies to the caller, as with `rpc://`."""
+    return hasattr(type(backend), "binding")
+
+
+def forget_failures(backend: Any, task_ids: Iterable[str]) -> None:
+    """Make the failed ones of these tasks pending again."""
+    for task_id in task_ids if is_shared(backend) else ():
+        if backend.get_state(task_id) == states.FAILURE:
+            backend.forget(task_id)
+
+
+def unready(app: Any, task_ids: Sequence[str]) -> set[str]:
+    """Return those of the tasks that have no result yet. Raises StoreUnavailable."""
+
+    def read(backend: Any) -> set[str]:
+        return {id_ for id_ in task_ids if backend.get_state(id_) not in states.READY_STATES}
+
+    return _in_time(app, read) if is_shared(app.backend) else set(task_ids)
+
+
+def mark_revoked(app: Any, task_ids: Sequence[str], reason: str) -> None:
+    """Give these tasks the result that `revoke()` gives. Raises StoreUnavailable."""
+
+    def write(backend: Any) -> None:
+        for task_id in task_ids:
+            backend.mark_as_revoked(task_id, reason)
+
+    if task_ids and is_shared(app.backend):
+        _in_time(app, write)
+
+
+def _in_time(app: Any, call: Callable[[Any], T]) -> T:
+    """A backend has no deadline, and retries for long."""
+
+    def work() -> T:
+        try:
+            return call(app.backend)  # which is another in each thread
+        finally:
+            connections.close_all()  # of django-celery-results
+
+    return BoundedCall("Celery's result backend").run(work, threads=_threads)

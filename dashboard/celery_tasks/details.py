@@ -66,17 +66,20 @@ class CeleryTaskDetail:
             if stored.error
         ]
 
-    def arguments(self) -> CallArguments | None:
-        """Return the unmasked arguments of the newest message that still has them."""
+    def with_payload(self) -> CeleryMessage | None:
+        """Return the newest stored row that still has its arguments."""
         ids = [row.id for row in self.rows]
 
         def read(using: str) -> Any:
             stored = messages(using).filter(pk__in=ids, payload__isnull=False)
-            return stored.order_by("-created_us").first()
+            return stored.defer("failure").order_by("-created_us").first()
 
         found = filter(None, read_each(read).found.values())
-        newest = max(found, key=lambda stored: stored.created_us, default=None)
-        return newest and read_arguments(newest)
+        return max(found, key=lambda stored: stored.created_us, default=None)
+
+    def arguments(self) -> CallArguments | None:
+        """Return the unmasked arguments of that row."""
+        return None if (stored := self.with_payload()) is None else read_arguments(stored)
 
 
 @dataclass(frozen=True, slots=True)

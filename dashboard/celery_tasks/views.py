@@ -8,6 +8,7 @@ from django.views.decorators.http import require_http_methods, require_safe
 
 from coordination import conf
 from coordination.celery_outbox.core.states import WITH_ERROR
+from coordination.celery_outbox.operator.arguments import read_arguments
 
 from ..format.timestamps import now_ms
 from ..limits import BODY_CHARS
@@ -51,7 +52,8 @@ def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
             message = _("These databases cannot be read, so their tasks are left out: {aliases}.")
             text = message.format(aliases=", ".join(task.unreadable))
         raise Http404(text)
-    arguments = task.arguments()
+    stored = task.with_payload()
+    arguments = stored and read_arguments(stored)
     failures = task.failures()
     return render_page(
         request,
@@ -66,7 +68,7 @@ def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
         unreadable=task.unreadable,
         args=arguments and format_value(arguments.args),
         kwargs=arguments and format_value(arguments.kwargs),
-        has_payload=arguments is not None,
+        has_payload=stored is not None,
         failures=failures,
         error=failures[0].error
         if failures and task.rows[0].state in WITH_ERROR

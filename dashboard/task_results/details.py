@@ -37,6 +37,8 @@ class FormattedValue:
 
     text: str
     is_cut: bool
+    is_hidden: bool = False
+    """Whether the caller has given a substitute for it, or for a part of it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -192,8 +194,9 @@ def _is_ending(error: dict[str, str]) -> bool:
 def format_value(value: Any) -> FormattedValue:
     """Return a value for display, with its secrets masked."""
     masked = redact(value)
-    is_substitute = isinstance(value, HiddenValue) and isinstance(masked, str)
+    is_hidden = isinstance(value, HiddenValue)
+    is_substitute = is_hidden and isinstance(masked, str)
     text = masked if is_substitute else json.dumps(masked, ensure_ascii=False, indent=2)
     # A lone surrogate cannot be sent in a response.
     printable = text[:BODY_CHARS].encode(errors="backslashreplace").decode()
-    return FormattedValue(text=printable, is_cut=len(text) > BODY_CHARS)
+    return FormattedValue(text=printable, is_cut=len(text) > BODY_CHARS, is_hidden=is_hidden)

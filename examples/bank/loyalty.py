@@ -1,4 +1,4 @@
-"""An ordinary Celery task, which CELERY_OUTBOX sends with its transaction."""
+"""Ordinary Celery tasks, which CELERY_OUTBOX sends with their transaction."""
 
 import time
 
@@ -8,6 +8,7 @@ from django.db.models import F
 from coordination import once
 from examples.bank.models import LoyaltyCard
 
+WELCOME_POINTS = 100
 WORK_S = 0.3
 """Long enough for a batch of tasks to wait in the broker."""
 
@@ -20,6 +21,14 @@ def award_point(customer: int) -> None:
     cards.get_or_create(pk=customer)
     cards.filter(pk=customer).update(points=F("points") + 1)
     time.sleep(WORK_S)
+
+
+@shared_task
+@once(using="bank_a")
+def add_welcome_bonus(customer: int) -> None:
+    """Add the bonus to a new customer's card, which must exist."""
+    if not LoyaltyCard.objects.using("bank_a").filter(pk=customer).update(points=WELCOME_POINTS):
+        raise LookupError(f"customer {customer} has no loyalty card")
 
 
 def read_points(customer: int) -> int:

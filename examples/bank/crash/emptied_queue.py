@@ -23,7 +23,7 @@ from examples.bank.loyalty import award_point, read_points
 from examples.bank.seed_data import VISITOR_ACCOUNTS
 
 QUEUE = "loyalty"
-"""Only this drill uses the queue, so no other task is lost."""
+"""Only the drills use the queue, so no other task is lost."""
 TASKS = 20
 CUSTOMER = VISITOR_ACCOUNTS[0]
 WAIT_S = 120

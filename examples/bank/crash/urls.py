@@ -2,10 +2,11 @@
 
 from django.urls import path
 
-from examples.bank.crash.views import crash, emptied_queue, stuck_lock
+from examples.bank.crash.views import crash, emptied_queue, failed_task, stuck_lock
 
 urlpatterns = [
     path("crash", crash, name="demo-crash"),
     path("lock", stuck_lock, name="demo-lock"),
     path("queue", emptied_queue, name="demo-queue"),
+    path("task", failed_task, name="demo-task"),
 ]

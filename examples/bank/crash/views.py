@@ -15,9 +15,10 @@ from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.translatable import Text
 from examples.bank.crash.drill import FAILPOINTS, Drill
 from examples.bank.crash.emptied_queue import EmptiedQueue
+from examples.bank.crash.failed_task import FailedTask
 from examples.bank.crash.stuck_lock import StuckLock
 
-AnyDrill = Drill | StuckLock | EmptiedQueue
+AnyDrill = Drill | StuckLock | EmptiedQueue | FailedTask
 
 
 class DrillRunner:
@@ -38,6 +39,7 @@ class DrillRunner:
 runner = DrillRunner()
 lock_runner = DrillRunner()
 queue_runner = DrillRunner()
+task_runner = DrillRunner()
 
 
 @never_cache
@@ -75,6 +77,17 @@ def emptied_queue(request: HttpRequest) -> HttpResponse:
     if request.method == "POST":
         queue_runner.start(EmptiedQueue())
     return render(request, "bank/emptied-queue.html", {"drill": copy(queue_runner.latest)})
+
+
+@never_cache
+@require_http_methods(["GET", "POST"])
+def failed_task(request: HttpRequest) -> HttpResponse:
+    """Render the latest failure as a part of the card. A POST lets a task fail first."""
+    if cause := _refusal(request, Action.RESEND_CELERY_TASK):
+        return _error(cause, HTTPStatus.FORBIDDEN)
+    if request.method == "POST":
+        task_runner.start(FailedTask())
+    return render(request, "bank/failed-task.html", {"drill": copy(task_runner.latest)})
 
 
 def _refusal(request: HttpRequest, repair: Action) -> Text | None:

@@ -90,7 +90,7 @@ def test_it_changes_only_what_the_operator_has_confirmed(monkeypatch):
         (("--discard", "--no-input"), "a reason of at least"),
         (("--discard", *CONFIRMED[:2]), "Add --no-input"),
         (("--discard", "--state", "waiting", *CONFIRMED), "Add --queue"),
-        (("--send-again", "--state", "waiting", *CONFIRMED), "Use lost or held"),
+        (("--send-again", "--state", "waiting", *CONFIRMED), "Use lost, held or failed"),
     ],
 )
 def test_an_incomplete_request_changes_nothing(arguments, error):

@@ -81,7 +81,7 @@ def hold_unwatched(_):
 
 
 def prune(_):
-    CeleryMessage.objects.update(due_us=0)
+    CeleryMessage.objects.update(due_us=0, ended_us=0)
     DueMessages("default").prune(2**62)
 
 
@@ -228,8 +228,18 @@ STATEMENTS = {
     "confirm a drop": ("CONFIRM_DROP", judge("DISCARD"), {}, {"sent": "discarded"}),
     "hold another broker's": ("HOLD_FOREIGN", hold_unwatched, {}, {"saved sent": "held"}),
     "prune": ("PRUNE", prune, {}, {ENDINGS: None}),
-    "send again": ("SEND_AGAIN", operate(row_changes.send_again), {}, {"lost held": "saved"}),
-    "discard": ("DISCARD", operate(row_changes.discard), {}, {"saved sent lost held": "discarded"}),
+    "send again": (
+        "SEND_AGAIN SUPERSEDE",
+        operate(row_changes.send_again),
+        {},
+        {"lost held": "saved", "failed": "retried"},
+    ),
+    "discard": (
+        "DISCARD DISMISS",
+        operate(row_changes.discard),
+        {},
+        {"saved sent lost held failed": "discarded"},
+    ),
 }
 
 

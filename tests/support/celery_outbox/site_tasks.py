@@ -8,6 +8,7 @@ import signal
 import sys
 import threading
 from enum import IntEnum, StrEnum
+from functools import wraps
 from pathlib import Path
 
 from celery import Celery, signals
@@ -117,6 +118,38 @@ def atomic_retrying(self, key):
     work(key)
     if not self.request.retries:
         raise self.retry(countdown=0.2)
+
+
+def look_up(key):
+    if not Path(f"{key} repaired").exists():
+        raise LookupError(f"{key} is not repaired")
+
+
+@app.task(
+    name="broken", bind=True, autoretry_for=[LookupError], max_retries=1, default_retry_delay=0
+)
+def broken(self, key):
+    note(f"try {key}")
+    look_up(key)
+    if self.request.chord:
+        note(f"ran {key} in a chord")
+    return work(key)
+
+
+def then_look_up(function):
+    @wraps(function)
+    def run(key):
+        function(key)
+        look_up(key)
+
+    return run
+
+
+@app.task(name="once.failing", ignore_result=True, store_errors_even_if_ignored=True)
+@then_look_up
+@once
+def failing_after_commit(key):
+    work(key)
 
 
 @app.task(name="once.parent")

@@ -9,6 +9,9 @@ export function setUpReveal(shown = () => document.getElementById("main").textCo
   const button = document.getElementById("reveal-open");
   if (button === null) return;
   const failures = document.getElementById("failures")?.textContent;
-  effect(() => { button.hidden = !JSON.stringify([shown(), failures]).includes(MASK); });
+  effect(() => {
+    const isMasked = JSON.stringify([shown(), failures]).includes(MASK);
+    button.hidden = !isMasked && document.querySelector("[data-hidden-value]") === null;
+  });
   setUp("reveal");
 }

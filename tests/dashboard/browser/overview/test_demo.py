@@ -69,5 +69,15 @@ def test_demo_shows_every_scene_and_stays_healthy(up, browser):
     page.get_by_role("button", name="Make the broker lose data").click()
     expect(page.locator("#emptied-queue")).to_contain_text("has 20 of 20 points", timeout=90_000)
 
+    page.get_by_role("button", name="Make a task fail").click()
+    with page.expect_popup(timeout=60_000) as popup:
+        page.get_by_role("link", name="Open the task, and send it again").click(timeout=60_000)
+    task = popup.value
+    expect(task.locator("#failures")).to_contain_text("has no loyalty card")
+    task.get_by_role("button", name="Send again").click()
+    task.fill("dialog[open] [name=reason]", "The card exists now")
+    task.get_by_role("button", name="Send 1 task again").click()
+    expect(page.locator("#failed-task")).to_contain_text("has 100 points", timeout=60_000)
+
     expect(page.locator("h1")).to_have_attribute("data-health", "ok")
     assert page.request.get("/incidents/?format=json").json()["rows"] == []

@@ -9,6 +9,7 @@ from django.db import connections
 from coordination.admin_base import windows
 from coordination.audit.tables import AuditEntry
 from coordination.celery_outbox.operator import recent_runs
+from coordination.celery_outbox.stored_failures import StoredFailure
 from dashboard.celery_tasks.summaries import read_activity
 from dashboard.lists import pagination
 from dashboard.overview.work_panels import celery_panel
@@ -99,6 +100,42 @@ def test_a_tasks_pages_mask_its_arguments_until_they_are_revealed(client):
     assert client.post("/reveal/celery_task", form).status_code == 403
     revealer = signed_in(make_user("rita", "view_dashboard", "view_payload"))
     assert "hunter2" in revealer.post("/reveal/celery_task", form).text
+
+
+def test_what_a_failed_tasks_call_has_hidden_needs_an_audited_reveal(client):
+    call, headers = ([7, "code-83155"], {}), {"argsrepr": "(7, '***')"}
+    failure = StoredFailure("KeyError: code-83155\n", "KeyError: [redacted]\n")
+    (row,) = store_messages("failed", call=call, headers=headers, error="KeyError", failure=failure)
+    admin_page = f"{ADMIN}{row.pk}/change/"
+    for address in (f"/celery-tasks/{row.task_id}/", admin_page):
+        text = client.get(address).text
+        assert ("***" in text, "KeyError: [redacted]" in text, "83155" in text) == (
+            True,
+            True,
+            False,
+        )
+
+    revealer = signed_in(make_user("rita", "view_dashboard", "view_payload", is_staff=True))
+    form = {"name": row.task_id, "reason": REASON, "_reveal": "1"}
+    for address in ("/reveal/celery_task", admin_page):
+        assert revealer.post(address, form).text.count("code-83155") == 2
+    assert AuditEntry.objects.filter(action="view_payload", status="done").count() == 2
+
+
+def test_a_failed_task_is_sent_again_only_with_its_arguments(client, settings):
+    (kept,) = store_messages("failed", error="KeyError", retries=3)
+    settings.COORDINATION = settings.COORDINATION | {"CELERY_FAILED_TTL": 0}
+    (bare,) = store_messages("failed", error="KeyError")
+    pages = [client.get(f"/celery-tasks/{row.task_id}/").text for row in (kept, bare)]
+    assert ["CELERY_FAILED_TTL" in text for text in pages] == [False, True]
+
+    dialog = client.post("/celery-tasks/confirm-resend", {"matching": "state:failed"})
+    assert "A chord that has already failed stays failed." in dialog.text
+    form = {"ids": " ".join(dialog.context["selection"].ids), "reason": REASON}
+    assert "send 1 task again" in client.post("/celery-tasks/resend", form, follow=True).text
+
+    task = client.get(f"/celery-tasks/{kept.task_id}/").context["task"]
+    assert [(row.state, row.retries) for row in task.rows] == [("saved", 0), ("retried", 3)]
 
 
 def test_a_pickled_body_is_not_loaded(client, monkeypatch):

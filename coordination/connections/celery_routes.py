@@ -121,7 +121,16 @@ def drops_messages(app: Any, queue_name: str) -> bool:
 
 def is_rabbitmq(app: Any) -> bool:
     """Return whether the broker does the routing. For other brokers, kombu emulates it."""
-    return bool(app.producer_pool.connections.connection.get_transport_cls().driver_type == "amqp")
+    return _driver_type(app) == "amqp"
+
+
+def marks_redeliveries(app: Any) -> bool:
+    """Return whether a worker can tell a message that the broker repeats from a second publish."""
+    return _driver_type(app) in ("amqp", "redis")
+
+
+def _driver_type(app: Any) -> str:
+    return str(app.producer_pool.connections.connection.get_transport_cls().driver_type)
 
 
 def _arguments(queue: Any) -> Mapping[str, Any]:

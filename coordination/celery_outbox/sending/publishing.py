@@ -16,7 +16,7 @@ from coordination.celery_outbox.outgoing import OutgoingTask, publish_events
 from coordination.celery_outbox.sending import consumers, sent_marks
 from coordination.celery_outbox.sending.consumers import ByQueue
 from coordination.celery_outbox.sending.repository import SavedMessages
-from coordination.connections import celery_addresses, celery_broker
+from coordination.connections import celery_addresses, celery_broker, celery_routes
 from coordination.connections.celery_broker import BrokerReply
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.exceptions import CoordinationError, OutcomeUnknown, Unroutable
@@ -110,7 +110,9 @@ class LeasedBatch:
         self, group: list[OutgoingTask], second_copy: SecondCopy
     ) -> CoordinationError | None:
         """Publish messages together, and record the result. Return the error of an outage."""
-        may_repeat = second_copy is SecondCopy.DROPPED
+        # On other brokers, a repeated copy would pass for a redelivery, so the sweeper repeats it.
+        is_marked = celery_routes.marks_redeliveries(group[0].app)
+        may_repeat = second_copy is SecondCopy.DROPPED and is_marked
         until = clock.monotonic() + PROBE_S if self._is_probe else math.inf
         # Neither an outage nor a probe's short deadline may leave these messages unconfirmed.
         if second_copy is SecondCopy.MAY_RUN or (self._is_probe and not may_repeat):

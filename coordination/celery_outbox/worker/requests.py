@@ -10,7 +10,7 @@ from coordination.celery_outbox.core.row_header import HEADER, RowHeader
 from coordination.celery_outbox.once.decorator import has_once
 from coordination.celery_outbox.sending.interception import covers
 from coordination.celery_outbox.worker.repository import ClaimRequest, GrantedClaim
-from coordination.connections import celery_bindings
+from coordination.connections import celery_bindings, celery_routes
 from coordination.connections.celery_messages import FIRST_TRY_HEADER
 
 WORKER_KEY: Final = "concord_worker"
@@ -39,7 +39,8 @@ def claim_for(task: Any, request: Mapping[str, Any], row: RowHeader) -> ClaimReq
         worker=request.get(WORKER_KEY, ""),
         may_rerun=bool(task.acks_late) or has_once(task),
         has_once=has_once(task),
-        is_redelivered=bool(task.acks_late) and _is_redelivered(request),
+        is_redelivered=bool(task.acks_late)
+        and (_is_redelivered(request) or not celery_routes.marks_redeliveries(task.app)),
     )
 
 

@@ -9,7 +9,6 @@ from kombu import Exchange, Queue
 
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.sending import publishing, sent_marks
-from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.sweeper import job, saved_rows
 from coordination.connections import celery_addresses
 from coordination.connections.celery_broker import Broker
@@ -125,7 +124,7 @@ def test_deferred_mark_respects_what_has_happened_since(outbox, clocks, flush_ma
     outbox.see_worker()
     outbox.send("ended", "sent twice", "to be rerun")
     rows("ended").update(state="succeeded", starts=1, due_us=1)
-    rows("sent twice").update(state="succeeded", starts=1, due_us=1, sends=1)
+    rows("sent twice").update(state="succeeded", starts=1, due_us=1, sends=1, payload=None)
     rows("to be rerun").update(starts=1)
 
     flush_marks()
@@ -169,14 +168,15 @@ def test_sweeper_reads_no_more_than_a_batch_of_bytes_at_a_time(outbox, shop, clo
 
 def test_large_message_has_time_in_proportion_to_its_size(outbox, shop, clocks, monkeypatch):
     monkeypatch.setattr(saved_rows, "BATCH_BYTES", 100)
-    read = SavedMessages.read_payload
+    read = PortableSql.value
 
-    def read_slowly(*args, **kwargs):
-        clocks.now_s += 1
-        assert row("large").due_us > clocks.now_us + LEASE_US
-        return read(*args, **kwargs)
+    def read_slowly(self, sql, **params):
+        if "substr" in sql:
+            clocks.now_s += 1
+            assert row("large").due_us > clocks.now_us + LEASE_US
+        return read(self, sql, **params)
 
-    monkeypatch.setattr(SavedMessages, "read_payload", read_slowly)
+    monkeypatch.setattr(PortableSql, "value", read_slowly)
     outbox.save("large")
     outbox.sweep(LEASE_US)
 

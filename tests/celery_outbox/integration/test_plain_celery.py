@@ -5,7 +5,13 @@ from collections import Counter
 import pytest
 
 from tests.support.celery_outbox.comparison.runs import run_both
-from tests.support.celery_outbox.comparison.sites import QUICK, ROUTED_SITES, SITES, UNTRACED
+from tests.support.celery_outbox.comparison.sites import (
+    OTHER_BROKERS,
+    QUICK,
+    ROUTED_SITES,
+    SITES,
+    UNTRACED,
+)
 
 SIGNALS = {
     *("before_task_publish", "after_task_publish", "task_received", "task_prerun"),
@@ -56,6 +62,11 @@ def test_site_is_the_same_as_with_plain_celery(request, site):
 
 @pytest.mark.parametrize("site", ROUTED_SITES, ids=lambda site: site.name)
 def test_routed_site_is_the_same_as_with_plain_celery(request, site):
+    assert_same_as_plain_celery(request, site)
+
+
+@pytest.mark.parametrize("site", OTHER_BROKERS, ids=lambda site: site.variant)
+def test_other_broker_is_the_same_as_with_plain_celery(request, site):
     assert_same_as_plain_celery(request, site)
 
 

@@ -10,7 +10,6 @@ from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.sweeper import repository, surroundings
-from coordination.celery_outbox.sweeper.repository import DueMessages
 from coordination.celery_outbox.tables import CeleryWorker
 from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessReports, ProcessStatus
 from tests.support.celery_outbox.in_process import shop
@@ -64,10 +63,11 @@ def test_ended_row_stays_a_day_or_30_days_if_a_copy_may_arrive(outbox, clocks):
         end(outbox, state, state)
     end(outbox, "succeeded", "sent twice", sends=2)
     end(outbox, "revoked", "with an ETA", eta_us=ended_us + 2 * DAY_US)
-    assert named(payload__isnull=False) == AWAITING_OPERATOR
+    assert named(payload__isnull=False) == ["failed", *AWAITING_OPERATOR]
     assert named(ended_us=ended_us, is_suspect=False) == named()
 
-    assert prune_at(outbox, ended_us + DAY_US) == LEFT_THE_BROKER
+    assert prune_at(outbox, ended_us + DAY_US) == [s for s in LEFT_THE_BROKER if s != "failed"]
+    assert prune_at(outbox, ended_us + 7 * DAY_US) == ["failed"]
     assert prune_at(outbox, ended_us + COPY_US) == [*MAY_HAVE_A_COPY, "sent twice"]
     assert prune_at(outbox, ended_us + COPY_US + 2 * DAY_US) == ["with an ETA"]
     assert prune_at(outbox, ended_us + 3650 * DAY_US) == []
@@ -103,7 +103,7 @@ def test_each_ended_state_alone_wakes_the_sweeper(outbox):
 def test_pruning_takes_one_batch_a_step(outbox, monkeypatch):
     monkeypatch.setattr(repository, "BATCH_SIZE", BATCH)
     for count in COUNTS:
-        end(outbox, "failed", "failed")
+        end(outbox, "retried", "retried")
         end(outbox, "succeeded", *numbered(count - 1))
         for left in range(count, 0, -BATCH):
             assert rows().count() == left
@@ -112,16 +112,16 @@ def test_pruning_takes_one_batch_a_step(outbox, monkeypatch):
 
 
 def test_row_that_changes_during_the_pruning_stays(outbox, clocks, monkeypatch):
-    find = DueMessages._ids
+    change = PortableSql.change
 
-    def find_slowly(*args, **params):
-        if ids := find(*args, **params):
+    def change_late(self, sql, **params):
+        if sql is repository._PRUNE:
             rows("claimed").update(state="running")
             rows("ended again").update(due_us=clocks.now_us + 1)
-        return ids
+        return change(self, sql, **params)
 
     end(outbox, "handed_over", "claimed", "ended again", "untouched")
-    monkeypatch.setattr(DueMessages, "_ids", find_slowly)
+    monkeypatch.setattr(PortableSql, "change", change_late)
     outbox.sweep(DAY_US)
 
     assert named() == ["claimed", "ended again"]
@@ -138,6 +138,7 @@ def test_operator_changes_batches_whole(outbox, shop, monkeypatch):
         outbox.sweep()
         assert shop.waiting() == names
         assert row_changes.discard(rows(*names)) == count
+        outbox.sweep()
         assert named(state="discarded", payload=None) == names
         rows().delete()
 
@@ -145,8 +146,8 @@ def test_operator_changes_batches_whole(outbox, shop, monkeypatch):
 @pytest.mark.parametrize(
     ("change", "changed"),
     [
-        (row_changes.send_again, AWAITING_OPERATOR),
-        (row_changes.discard, [*AWAITING_OPERATOR, "no payload", "saved", "sent"]),
+        (row_changes.send_again, ["failed", *AWAITING_OPERATOR]),
+        (row_changes.discard, ["failed", *AWAITING_OPERATOR, "no payload", "saved", "sent"]),
     ],
 )
 def test_operator_changes_no_running_or_ended_row(outbox, monkeypatch, change, changed):

@@ -162,7 +162,7 @@ def test_unknown_task_is_kept_for_an_operator_and_an_invalid_one_fails(worker, o
 
     assert outcome("unknown") == ("lost", "NotRegistered", 0, 0)
     assert outcome("invalid") == ("failed", "InvalidTaskError", 0, 0)
-    assert named(payload__isnull=False) == ["unknown"]
+    assert named(payload__isnull=False) == ["invalid", "unknown"]
 
 
 @pytest.mark.parametrize("is_granted", [True, False])

@@ -66,6 +66,7 @@ LIMITS = Addon(
 OWN_STRATEGY = Addon(module="own_strategy")
 POLLING = Addon(module="polling")
 PURGES = Addon(module="purges", queues={"purged": {}}, consumed=("purged",))
+REQUEUES = Addon(module="requeues")
 UNIQUE_TASKS = Addon(module="unique_tasks", libraries=("celery_once", "celery_singleton"))
 
 
@@ -161,7 +162,37 @@ UNTRACED = ComparedSite(
     addons=(OWN_STRATEGY, FOREIGN_QUEUE, *([BATCHES] if celery.VERSION < (5, 7) else [])),
 )
 
+OTHER_BROKERS = [
+    ComparedSite(
+        pool="prefork",
+        broker="redis",  # which stays unused
+        variant="filesystem",
+        has_workload=False,
+        addons=(REQUEUES,),
+        settings={
+            "CELERY_BROKER_URL": "filesystem://",
+            "CELERY_BROKER_TRANSPORT_OPTIONS": {"data_folder_in": ".", "data_folder_out": "."},
+        },
+    ),
+    ComparedSite(
+        pool="prefork",
+        broker="redis",
+        variant="prefixed",
+        has_workload=False,
+        addons=(REQUEUES,),
+        settings={
+            "CELERY_BROKER_TRANSPORT_OPTIONS": {
+                "global_keyprefix": "site:",
+                "priority_steps": list(range(10)),
+                "sep": ":",
+                "queue_order_strategy": "priority",
+            }
+        },
+    ),
+]
+
 
 def site_named(name):
-    (site,) = (site for site in (QUICK, UNTRACED, *SITES, *ROUTED_SITES) if site.name == name)
+    sites = (QUICK, UNTRACED, *SITES, *ROUTED_SITES, *OTHER_BROKERS)
+    (site,) = (site for site in sites if site.name == name)
     return site

@@ -137,6 +137,13 @@ def revoked_ids() -> set[str]:
     return {str(id_) for id_ in _copy(state.revoked)}
 
 
+def forget_revoked(task_id: str) -> None:
+    """Remove an id from `revoked_ids`."""
+    from celery.worker import state
+
+    state.revoked.discard(task_id)
+
+
 def is_shutting_down() -> bool:
     """Return whether this worker has been told to stop."""
     from celery.worker import state

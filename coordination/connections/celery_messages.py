@@ -21,6 +21,8 @@ from coordination.runtime import clock
 
 FIRST_TRY_HEADER: Final = "concord_after_failure"
 """Marks the message of a task that has failed before, and starts anew."""
+EXPIRED_HEADER: Final = "concord_discarded"
+"""Marks a message that is sent only to be revoked."""
 _LONG_AGO: Final = "2000-01-01T00:00:00+00:00"
 _SENDERS_OPTIONS: Final = ("retry", "retry_policy", "timeout", "confirm_timeout", "mandatory")
 _ROUTING_HEADERS: Final = ("x-delay", "CC", "BCC")
@@ -122,7 +124,7 @@ class EncodedMessage:
 
     def as_expired(self) -> Self:
         """Return a message whose task any Celery worker revokes, instead of running it."""
-        return self._due_now({"expires": _LONG_AGO})
+        return self._due_now({"expires": _LONG_AGO, EXPIRED_HEADER: True})
 
     def _due_now(self, headers: Mapping[str, Any]) -> Self:
         options = {key: value for key, value in self.options.items() if key != "expiration"}

@@ -22,7 +22,8 @@ from coordination.celery_outbox.worker.own_strategies import OwnStrategies
 from coordination.celery_outbox.worker.recorder import Availability, DatabaseRecorder
 from coordination.celery_outbox.worker.reporter import WorkerReporter
 from coordination.celery_outbox.worker.repository import ClaimedMessages
-from coordination.connections import celery_patches
+from coordination.connections import celery_compat, celery_patches
+from coordination.connections.celery_messages import EXPIRED_HEADER
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.exceptions import StoreUnavailable
 from coordination.runtime import clock, deadlines
@@ -184,6 +185,9 @@ def _on_retry(request: Any, einfo: object = None, **_: Any) -> None:
 @signals.task_revoked.connect(dispatch_uid=__name__)
 def _on_revoked(request: Any, terminated: bool = False, expired: bool = False, **_: Any) -> None:
     headers = vars(request)
+    if headers.get(EXPIRED_HEADER):
+        # Otherwise the discarded message itself would count for its chord once more.
+        celery_compat.forget_revoked(request.id)
     if terminated:
         _end_killed(headers, CeleryState.REVOKED, "")
     elif (claim := requests.granted_claim(headers)) and (gate := _gate_of(claim[0])):

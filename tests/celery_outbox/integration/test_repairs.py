@@ -136,4 +136,6 @@ def test_discard_ends_a_task_and_fails_its_chord(site, has_copy):
     site.wait(lambda: site.starts(f"{name} errback") and not site.depth(queue))
     site.wait(lambda: state(site, f"{name} body") == "FAILURE")
     assert [site.starts(name + key) for key in ("", " body", " errback")] == [0, 0, 1]
+    # Or a copy that comes later would be reported to the chord too.
+    assert name not in str(site.call("app.control.inspect(timeout=30, limit=1).revoked()"))
     assert site.rows(queue, "state, payload") == {("discarded", None): 1}

@@ -10,9 +10,10 @@ KINDS = ("plain", "late", "once")
 #: How the first message's row ends, by what the task does after its work.
 ENDINGS = {"return": "succeeded", "retry": "retried", "replacement": "ignored"}
 _ON_THEIR_WAY = {"saved", "sent", "running"}
+# A vanished message waits for its second check, or its killed worker would not be late yet.
 _HURRY = """
 UPDATE concord_celery_message SET due_us = due_us - 10000000
-WHERE task_id = %s AND state = ANY (%s)"""
+WHERE task_id = %s AND state = ANY (%s) AND NOT (state = 'sent' AND is_suspect)"""
 
 
 class GridSite:

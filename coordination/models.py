@@ -10,6 +10,7 @@ from coordination.celery_outbox.tables import (
     CeleryBroker,
     CeleryMessage,
     CeleryPurge,
+    CeleryRollup,
     CeleryWorker,
 )
 from coordination.consensus.stores.tables import AcceptorCell, ConsensusSeat, RegisterRow
@@ -103,6 +104,7 @@ __all__ = [
     "CeleryBroker",
     "CeleryMessage",
     "CeleryPurge",
+    "CeleryRollup",
     "CeleryWorker",
     "CommitCount",
     "CommitRecord",

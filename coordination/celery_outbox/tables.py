@@ -137,3 +137,27 @@ class CeleryPurge(models.Model):
 
     def __str__(self) -> str:
         return str(self.queue)
+
+
+class CeleryRollup(models.Model):
+    """The sums of a few thousand runs, which have ended from `from_us` until before `until_us`."""
+
+    id = ExactTextField(primary_key=True, max_length=32)
+    node = ExactTextField(max_length=64)
+    # A key of `OUTCOMES`.
+    outcome = ExactTextField(max_length=16)
+    from_us = models.BigIntegerField()
+    until_us = models.BigIntegerField()
+    runs = models.IntegerField()
+    # JSON: for each task name and state, those two and the fields of a `RunTally`.
+    tallies = models.TextField()
+
+    class Meta:
+        db_table = "concord_celery_rollup"
+        default_permissions = ()
+        indexes = (
+            models.Index(fields=("node", "outcome", "until_us"), name="concord_celery_rollup_end"),
+        )
+
+    def __str__(self) -> str:
+        return f"{self.outcome} {self.from_us}"

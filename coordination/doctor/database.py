@@ -46,6 +46,7 @@ _CELERY_TABLES = (
     "concord_celery_worker",
     "concord_celery_broker",
     "concord_celery_purge",
+    "concord_celery_rollup",
 )
 _CELERY_SAVE = "concord_celery_save_row"
 _ENTER = "concord_enter"

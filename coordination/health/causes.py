@@ -111,6 +111,8 @@ class Cause(StrEnum):
     """Unfinished tasks are not sent again. The subject is the Celery queue."""
     CELERY_TASK_FAILING = "celery_task_failing"
     """A task of CELERY_OUTBOX keeps failing, for some inputs or all. The subject is its name."""
+    CELERY_TASKS_FAILED = "celery_tasks_failed"
+    """Tasks have failed for good. It is always a notice. The subject is the Celery queue."""
     SCHEDULE_OVERDUE = "schedule_overdue"
     """A periodic task's run was not enqueued. The subject is the schedule's key."""
     SCHEDULE_FAILED = "schedule_failed"
@@ -159,6 +161,7 @@ CELERY_TASK_CAUSES: Final = frozenset(
         Cause.CELERY_TASKS_HELD,
         Cause.CELERY_TASKS_LOST,
         Cause.CELERY_TASK_FAILING,
+        Cause.CELERY_TASKS_FAILED,
     }
 )
 WRITE_BACK_CAUSES: Final = frozenset({Cause.CACHE_UNFLUSHED, Cause.CACHE_DEAD_LETTERS})

@@ -24,7 +24,7 @@ One time series has 4,536 buckets in all.
 OBJECTS_MAX: Final = 50
 """The maximum number of queues that get their own statistics in each time bucket.
 
-The most active queues are chosen. The same limit applies to caches.
+The most active queues are chosen. The same limit applies to caches, and to Celery's queues.
 """
 TOTAL: Final = ""
 """The `key` of a bucket that holds the totals for all objects of one kind, such as all queues."""
@@ -32,9 +32,13 @@ TOTAL: Final = ""
 SUMS: Final = (
     *("committed", "aborted", "decide_ms", "grants", "waits", "deadlocks", "stale_writes"),
     *("changes", "published", "acked", "sampled_s", "hits", "fetched"),
+    *("runs", "failures", "started", "wait_ms"),
 )
 """The measurements that are added when buckets are merged."""
-PEAKS: Final = ("decide_ms_max", "in_doubt", "backlog", "dead", "stale_us", "activity")
+PEAKS: Final = (
+    *("decide_ms_max", "in_doubt", "backlog", "dead", "stale_us", "activity"),
+    *("wait_ms_max", "oldest_ms"),
+)
 """The measurements that keep their maximum, not their sum, when buckets are merged."""
 MEASUREMENTS: Final = (*SUMS, *PEAKS)
 
@@ -50,6 +54,7 @@ class Primitive(StrEnum):
     COUNTERS = "counters"
     QUEUES = "queues"
     CACHES = "caches"
+    CELERY = "celery"
 
 
 class BucketId(NamedTuple):

@@ -61,6 +61,16 @@ class HistoryBucket(models.Model):
     stale_us = models.BigIntegerField(null=True)
     """The highest staleness of a cache read in this row's period, in microseconds."""
 
+    runs = models.BigIntegerField(null=True)
+    """The runs of Celery tasks that have ended."""
+    failures = models.BigIntegerField(null=True)
+    started = models.BigIntegerField(null=True)
+    """The runs whose waits `wait_ms` adds up. A task can fail without a start."""
+    wait_ms = models.BigIntegerField(null=True)
+    wait_ms_max = models.BigIntegerField(null=True)
+    oldest_ms = models.BigIntegerField(null=True)
+    """The highest sampled wait of a Celery task that had not started."""
+
     class Meta:
         db_table = "concord_history"
         constraints = (

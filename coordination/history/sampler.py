@@ -16,7 +16,7 @@ from typing import Final
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.health.api import read_observer_progress
-from coordination.history import sources
+from coordination.history import celery_queues, sources
 from coordination.history.buckets import (
     BUCKET_S,
     MEASUREMENTS,
@@ -185,6 +185,7 @@ class HistorySampler:
         parts = [
             *sources.read_events(using, position.counted_seq, seq, now_s=now_s),
             *sources.read_period(using, since_s, until_s, recent),
+            *celery_queues.read_period(since_s, until_s, recent),
         ]
         # Without current records, the absence of events does not show that nothing happened.
         if recent and seq == position.feed_seq and not read_observer_progress().is_stale:
@@ -207,7 +208,8 @@ class HistorySampler:
         since_s, settled_s = position.sampled_until_s, position.settled_s
         if settled_s - since_s <= PERIOD_MAX_S:
             return max(since_s, settled_s)  # the clock may have been set back
-        first_s = sources.first_stored(self._using, since_s)
+        firsts_s = (sources.first_stored(self._using, since_s), celery_queues.first_run(since_s))
+        first_s = min((each for each in firsts_s if each is not None), default=None)
         return settled_s if first_s is None else min(settled_s, round_down(first_s) + PERIOD_MAX_S)
 
 

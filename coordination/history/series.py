@@ -61,6 +61,14 @@ FORMULAS: Final[Mapping[Primitive, Mapping[str, _Formula]]] = {
         "hit_rate": lambda v, _: 100 * v["hits"] / (v["hits"] + v["fetched"]),
         "stale_ms": lambda v, _: v["stale_us"] / 1000,
     },
+    Primitive.CELERY: {
+        "backlog": _as_stored("backlog"),
+        "wait_ms": lambda v, _: v["wait_ms"] / v["started"],
+        "wait_ms_max": lambda v, _: v["wait_ms_max"] if v["started"] else None,
+        "oldest_ms": _as_stored("oldest_ms"),
+        "runs": _per_second("runs"),
+        "failures": _per_second("failures"),
+    },
 }
 
 

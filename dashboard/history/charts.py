@@ -13,7 +13,14 @@ import threading
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from coordination.history.buckets import BUCKET_S, MEASUREMENTS, TOTAL, Primitive, round_down
+from coordination.history.buckets import (
+    BUCKET_S,
+    MEASUREMENTS,
+    RETENTION_S,
+    TOTAL,
+    Primitive,
+    round_down,
+)
 from coordination.history.records import HistoryBucket
 from coordination.history.sampler import TIME_CURSOR
 from coordination.history.series import SPAN_MAX_S, ChartGrid, choose_grid, compute_series
@@ -46,6 +53,7 @@ LONG_RANGE_REUSE_S: Final = 30.0
 Charts with a point every ten seconds use `REUSE_S` instead.
 """
 CACHED_MAX: Final = 100
+CELERY_QUEUES_MAX: Final = 100
 
 _Series = dict[str, dict[str, list[float | None]]]
 _KEY: Final = re.compile(
@@ -168,10 +176,12 @@ def read_charts(key: str, now_ms: int) -> ChartDocument | None:
         if name == AUTO:
             grid, series = _fit_to_data(grid, series)
             start_s = grid.start_s
+        has_celery = Primitive.CELERY in primitives and not object_key
+        celery_queues = _read_celery_queues(using, grid) if has_celery else []
         markers = read_markers(using, start_s * 1000, end_s * 1000, group, object_key)
     times = {"from_ms": start_s, "to_ms": end_s, "first_ms": grid.start_s, "step_ms": grid.step_s}
     content = {name: seconds * 1000 for name, seconds in times.items()}
-    return ChartDocument(content | {"series": series} | markers)
+    return ChartDocument(content | {"series": series, "celery_queues": celery_queues} | markers)
 
 
 def _fit_to_data(grid: ChartGrid, series: _Series) -> tuple[ChartGrid, _Series]:
@@ -188,9 +198,34 @@ def _fit_to_data(grid: ChartGrid, series: _Series) -> tuple[ChartGrid, _Series]:
     return replace(grid, start_s=grid.start_s + first * grid.step_s), fitted
 
 
+def _read_celery_queues(using: str, grid: ChartGrid) -> list[str]:
+    """Return the names of the Celery queues that were in use in the hours of a range."""
+    length_s = max(RETENTION_S)
+    first, last = (time_at(ms=at_s * 1000) for at_s in (grid.start_s - length_s, grid.end_s))
+    hours = HistoryBucket.objects.using(using).filter(
+        primitive=Primitive.CELERY.value, length_s=length_s, start__gt=first, start__lt=last
+    )
+    names = hours.exclude(key=TOTAL).order_by("key").values_list("key", flat=True).distinct()
+    return list(names[:CELERY_QUEUES_MAX])
+
+
 def _read_series(
     using: str, primitives: list[Primitive], key: str, grid: ChartGrid, until_s: int
 ) -> _Series:
+    buckets = _read_buckets(using, primitives, key, grid)
+    if key and Primitive.CELERY in primitives:
+        # An idle Celery queue has no row. The totals show when it would have had one.
+        totals = _read_buckets(using, [Primitive.CELERY], TOTAL, grid)[Primitive.CELERY]
+        buckets[Primitive.CELERY] += [(at_s, dict.fromkeys(values, 0)) for at_s, values in totals]
+    return {
+        each.value: compute_series(each, buckets[each], grid, complete_until_s=until_s)
+        for each in primitives
+    }
+
+
+def _read_buckets(
+    using: str, primitives: list[Primitive], key: str, grid: ChartGrid
+) -> dict[str, list[tuple[int, dict[str, int]]]]:
     rows = HistoryBucket.objects.using(using).filter(
         primitive__in=[each.value for each in primitives],
         key=key,
@@ -203,7 +238,4 @@ def _read_series(
     for primitive, start, *values in rows.values_list("primitive", "start", *MEASUREMENTS):
         measured = {name: n for name, n in zip(MEASUREMENTS, values, strict=True) if n is not None}
         buckets[primitive].append(((epoch_ms(start) or 0) // 1000, measured))
-    return {
-        each.value: compute_series(each, buckets[each], grid, complete_until_s=until_s)
-        for each in primitives
-    }
+    return buckets

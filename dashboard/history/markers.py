@@ -29,6 +29,8 @@ def read_markers(using: str, from_ms: int, to_ms: int, group: str, key: str) -> 
         .order_by("-started_at", "-id")[: MARKERS_MAX + 1]
     )
     kind = group.removesuffix("s") if group in list(Primitive) else ""
+    if group == Primitive.CELERY:  # The audit log names the tasks, not their queue.
+        kind, key = "celery_task", ""
     interventions = latest_interventions(
         using, limit=MARKERS_MAX + 1, period_ms=(from_ms, to_ms), kind=kind, key=key
     )

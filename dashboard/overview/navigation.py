@@ -54,7 +54,7 @@ def navigation_counts(as_of_ms: int) -> dict[str, int]:
         "stranded_tasks": sum(
             problem.params["count"]
             for problem in with_symptoms(health)
-            if problem.cause in AWAITED_STATES
+            if problem.cause in (*AWAITED_STATES, Cause.CELERY_TASKS_FAILED)
         ),
     }
 

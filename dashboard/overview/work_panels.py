@@ -16,7 +16,7 @@ from coordination.transactions.core.endings import CommitSummary, EndingCount
 from coordination.translatable import Text
 
 from ..celery_tasks.rows import task_path
-from ..celery_tasks.summaries import CeleryActivity
+from ..celery_tasks.summaries import RUN_STATES, CeleryActivity
 from ..format.humanize import capped, number
 from ..format.timestamps import epoch_ms
 from ..limits import COUNT_MAX, LONG_RUN_MS, WORK_NAMES
@@ -145,23 +145,22 @@ def task_panel(
     return replace(TASKS, figures=figures, rows=(*failing, *_long_runs(runs, now_ms)))
 
 
-def celery_panel(activity: CeleryActivity) -> WorkPanel:
+def celery_panel(activity: CeleryActivity, *, stranded: int, waiting: RunCount) -> WorkPanel:
     """Build the panel of Celery tasks. A resent task shows that a broker or worker has lost it."""
     count = activity.count
     resent = RunCount(
         activity.resent, is_capped=activity.resent > 0 and bool(activity.capped_states)
     )
     figures = (
-        _total(_("Runs"), [count("succeeded", "failed", "retried", "running")]),
+        _total(_("Runs"), [count(*RUN_STATES)]),
         _total(pgettext_lazy("task status", "Failed"), [count("failed")], alarm="bad"),
         _total(_("Resent"), [resent], alarm="wait"),
-        _total(_("Lost or held"), [count("lost", "held")], alarm="bad"),
-        _total(pgettext_lazy("task status", "Waiting"), [count("saved", "sent")]),
+        WorkFigure(_("Lost or held"), capped(stranded, COUNT_MAX), "bad" if stranded else ""),
+        _total(pgettext_lazy("task status", "Waiting"), [waiting]),
     )
-    errors = activity.last_errors
     rows = [
         replace(
-            _failing_task(summary, task_id=task_id, error=errors.get(summary.task, "")),
+            _failing_task(summary, task_id=task_id, error=activity.last_error(summary.task)),
             link=WorkLink("celery-tasks", task_path(task_id)),
         )
         for task_id, summary in failing_tasks(activity.summaries()).items()

@@ -11,16 +11,21 @@ from functools import lru_cache
 from typing import Any, Final
 
 from coordination import conf
+from coordination.admin_base.windows import up_to_cap
+from coordination.celery_outbox.core.states import AWAITING_OPERATOR
+from coordination.celery_outbox.operator.samples import by_due
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks.configured_backends import task_backends
-from coordination.django_tasks.core.run_summaries import TaskRun, summarize
+from coordination.django_tasks.core.run_summaries import RunCount, TaskRun, summarize
 from coordination.django_tasks.operator.last_errors import read_last_errors
 from coordination.django_tasks.operator.recent_runs import recent_runs
 from coordination.django_tasks.operator.scopes import count_by_state
 from coordination.health.api import uses_celery_outbox
 from coordination.transactions.endings import queries as ending_queries
 
+from ..celery_tasks.backlogs import read_waiting
 from ..celery_tasks.summaries import read_activity
+from ..celery_tasks.table import read_each
 from ..database import query_timeout
 from ..format.timestamps import now_ms
 from ..limits import COUNT_MAX, SIDE_READ_S, WORK_REREAD_MS
@@ -38,6 +43,9 @@ from .work_panels import (
     failing_tasks,
     task_panel,
 )
+
+PANEL_ROWS: Final = 3_000
+"""The panel is read again and again, so it reads little more than lies between two rollups."""
 
 _COMMIT_READS: Final = LastReadings[list[WorkPanel]]()
 _TASK_READS: Final = BackgroundReads[list[WorkPanel]](SIDE_READ_S)
@@ -82,9 +90,18 @@ def _read_commits() -> list[WorkPanel]:
 
 
 def _read_celery() -> list[WorkPanel] | None:
-    activity = read_activity(WINDOW_S)
+    activity = read_activity(WINDOW_S, limit=PANEL_ROWS)
+    stranded, waiting = read_each(_count_stranded), read_waiting()
     # The figures of the other databases must not pass for the total.
-    return None if activity.unreadable else [celery_panel(activity)]
+    if activity.unreadable or stranded.errors or waiting.unreadable:
+        return None
+    queues = waiting.queues.values()
+    due = RunCount(sum(each.waiting for each in queues), any(each.is_capped for each in queues))
+    return [celery_panel(activity, stranded=sum(stranded.found.values()), waiting=due)]
+
+
+def _count_stranded(using: str) -> int:
+    return sum(up_to_cap(by_due(using, state)).count() for state in AWAITING_OPERATOR)
 
 
 def _read_tasks() -> list[WorkPanel]:

@@ -9,10 +9,13 @@ from celery import current_app
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
+from coordination.celery_outbox.operator import databases
+from coordination.celery_outbox.tables import CeleryWorker
 from coordination.celery_support.backlog import backlog
 from coordination.celery_support.routing import can_reach_workers
 from coordination.exceptions import CoordinationError
-from coordination.health.api import read_health
+from coordination.health import thresholds
+from coordination.health.api import read_health, uses_celery_outbox
 from coordination.health.causes import ROLE_CAUSES, Cause
 from coordination.health.types import Health, Problem
 from coordination.runtime.retry import RetryBackoff
@@ -21,6 +24,8 @@ from coordination.translatable import Text
 from coordination.workers.heartbeat_store import get_heartbeat_store
 from coordination.workers.types import ProcessStatus
 
+from ..celery_tasks.backlogs import WaitingTasks, read_waiting
+from ..database import QueryTimeoutError, records_alias
 from ..format.problems import WORKER_CAUSES, with_symptoms
 from ..limits import OUTAGE_S, WORKER_ROWS
 from .rows import (
@@ -30,6 +35,7 @@ from .rows import (
     WorkersSummary,
     celery_queue_rows,
     summarize_workers,
+    with_backlogs,
 )
 
 _PHASES: Final = ("prepare", "finish", "decide", "call")
@@ -46,6 +52,8 @@ class WorkersData:
     rows: tuple[WorkerRow, ...]
     left: int
     """The number of processes omitted from `rows`."""
+    unreadable: tuple[str, ...] = ()
+    """The databases whose waiting Celery tasks are left out."""
 
     def to_json(self) -> dict[str, Any]:
         """Return this object as JSON-serializable data."""
@@ -55,6 +63,7 @@ class WorkersData:
             "queues": [row.to_json() for row in self.queues],
             "rows": [row.to_json() for row in self.rows],
             "left": self.left,
+            "unreadable": self.unreadable,
         }
 
 
@@ -70,9 +79,12 @@ def read_workers(now_ms: int) -> WorkersData:
     health = read_health()
     missing_workers = _queues_with_missing_worker(health, node)
     names += missing_workers
+    waiting = _read_waiting()
+    names += sorted(name for name, tasks in waiting.queues.items() if name and tasks.waiting)
     queues = celery_queue_rows(
         rows, names, backlog(dict.fromkeys(names)), missing_workers, lists_all_workers=not error
     )
+    queues = with_backlogs(queues, waiting.queues, _other_workers() if waiting.queues else {})
     missing = {
         name for row in queues if row.state is CeleryQueueState.DESERTED for name in row.silent
     }
@@ -84,7 +96,28 @@ def read_workers(now_ms: int) -> WorkersData:
         queues=queues,
         rows=tuple(ordered[:WORKER_ROWS]),
         left=max(0, len(ordered) - WORKER_ROWS),
+        unreadable=tuple(waiting.unreadable),
     )
+
+
+def _read_waiting() -> WaitingTasks:
+    if not uses_celery_outbox():
+        return WaitingTasks({}, [])
+    try:
+        return read_waiting()
+    except QueryTimeoutError:  # The processes can still be shown.
+        return WaitingTasks({}, [records_alias()])
+
+
+def _other_workers() -> dict[str, str]:
+    """Return, by queue, a worker without Concord that the sweeper has lately seen."""
+
+    def read(using: str) -> dict[str, str]:
+        since_us = databases.now_us(using) - thresholds.RESTART_MS * 1000
+        workers = CeleryWorker.objects.using(using).filter(node=conf.current().node, claims=False)
+        return dict(workers.filter(seen_us__gt=since_us).values_list("queue", "worker"))
+
+    return databases.in_each(read, [records_alias()]).found.get(records_alias(), {})
 
 
 def _queues_with_missing_worker(health: Health, node: str) -> list[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from typing import Any
 
@@ -11,6 +11,8 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
+from coordination.celery_outbox.core.backlogs import QueueBacklog
+from coordination.health import thresholds
 from coordination.health.types import HealthStatus, Problem
 from coordination.translatable import Text
 from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessStatus
@@ -107,7 +109,11 @@ class CeleryQueueRow:
 
     name: str
     waiting: int | None
-    """The number of waiting messages, or None if the broker did not report it."""
+    """The number of waiting tasks, or None if neither the broker nor the outbox has counted any."""
+    is_capped: bool = False
+    """Whether more tasks may be waiting."""
+    oldest_ms: int | None = None
+    """For how long the oldest of them has been due. Only tasks of CELERY_OUTBOX have an age."""
     takers: tuple[str, ...]
     silent: tuple[str, ...]
     """The workers of this queue that have stopped sending heartbeats."""
@@ -180,6 +186,39 @@ def celery_queue_rows(
             lists_all_workers=lists_all_workers,
         )
         rows.append(row)
+    return _deserted_first(rows)
+
+
+def with_backlogs(
+    rows: Iterable[CeleryQueueRow],
+    backlogs: Mapping[str, QueueBacklog],
+    other_workers: Mapping[str, str],
+) -> tuple[CeleryQueueRow, ...]:
+    """Add what the outbox knows: the waiting tasks, and the workers that send no heartbeats."""
+    found = []
+    for row in rows:
+        known = _with_backlog(row, backlogs[row.name]) if row.name in backlogs else row
+        if not row.takers and row.name in other_workers:
+            known = replace(known, takers=(other_workers[row.name],))
+        found.append(known)
+    return _deserted_first(found)
+
+
+def _with_backlog(row: CeleryQueueRow, backlog: QueueBacklog) -> CeleryQueueRow:
+    waiting = backlog.depth(row.waiting)
+    # Another service may have taken them. Their rows then wait until the sweeper has noticed.
+    may_be_taken = row.waiting == 0 and backlog.oldest_ms < thresholds.CELERY_WAIT_MS
+    has_unseen_worker = may_be_taken and waiting > 0 and not row.silent
+    return replace(
+        row,
+        waiting=waiting,
+        is_capped=backlog.is_capped and waiting == backlog.waiting and waiting != row.waiting,
+        oldest_ms=backlog.oldest_ms if backlog.waiting else None,
+        lists_all_workers=row.lists_all_workers and not has_unseen_worker,
+    )
+
+
+def _deserted_first(rows: Iterable[CeleryQueueRow]) -> tuple[CeleryQueueRow, ...]:
     return tuple(sorted(rows, key=lambda row: row.state is not CeleryQueueState.DESERTED))
 
 

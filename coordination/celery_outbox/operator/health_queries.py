@@ -66,8 +66,11 @@ class OutboxSymptoms:
         return _by_queue(waiting, is_capped=len(sample) > SAMPLE_ROWS)
 
     def awaiting_operator(self, state: CeleryState) -> list[RowGroup]:
-        """Return the lost or the held rows."""
-        rows = by_due(self.using, state).annotate(age_us=self.now_us - F("due_us"))
+        """Return the lost, the held or the failed rows."""
+        since = "ended_us" if state is CeleryState.FAILED else "due_us"
+        rows = by_due(self.using, state).annotate(age_us=self.now_us - F(since))
+        if state is CeleryState.FAILED:  # Last week's failures must not hide today's.
+            rows = rows.reverse()
         sample = rows.values_list(*_AgedRow._fields)[: SAMPLE_ROWS + 1]
         return _by_queue([_AgedRow(*row) for row in sample], is_capped=len(sample) > SAMPLE_ROWS)
 

@@ -1,46 +1,53 @@
-"""Reads a limited number of recent rows of each state, for the summaries."""
+"""Adds up the recent runs of each task name, from their rows and the sweeper's rollups."""
 
-from typing import Any, Final, NamedTuple
+from collections.abc import Mapping
+from typing import Final
 
-from coordination.celery_outbox.core.states import AWAITING_OPERATOR, UNFINISHED, CeleryState
+from coordination.celery_outbox.core.run_tallies import OUTCOMES, Period, split
+from coordination.celery_outbox.operator import rollups
 from coordination.celery_outbox.operator.databases import now_us
-from coordination.celery_outbox.operator.samples import by_due, ended_since
+from coordination.celery_outbox.operator.ended_runs import EndedRuns, TalliedRuns, join
+from coordination.celery_outbox.tables import CeleryRollup
+from coordination.connections.django_db.introspection import has_table
 
-STATE_ROWS: Final = 2_000
-_OUTCOMES: Final = (CeleryState.SUCCEEDED, CeleryState.FAILED, CeleryState.RETRIED)
-_COLUMNS: Final = (
-    *("task_id", "task", "state", "error", "losses", "crashes"),
-    *("created_us", "started_us", "ended_us"),
-)
-
-
-class RecentMessages(NamedTuple):
-    """The runs that have ended in a period, and the rows that have not ended."""
-
-    rows: list[Any]
-    """Named tuples of `_COLUMNS`."""
-    capped_states: set[str]
-    complete_from_us: int
-    """The time from which no ended run is missing."""
+SUMMARY_ROWS: Final = 100_000
+"""The rows of an outcome that a summary reads at most. Only a stopped sweeper leaves it as many."""
+RUNNING: Final = "running"
 
 
-def recent_messages(using: str, *, period_s: float) -> RecentMessages:
-    """Return the latest `STATE_ROWS` of each state, and as many that were sent twice."""
-    end_us = now_us(using)
-    since_us = end_us - round(period_s * 1_000_000)
-    rows: list[Any] = []
-    capped: set[str] = set()
-    complete_from_us = 0
-    for state in _OUTCOMES:
-        sample = ended_since(using, [state], since_us=since_us, now_us=end_us, limit=STATE_ROWS)
-        rows += sample.rows(*_COLUMNS)
-        complete_from_us = max(complete_from_us, sample.complete_from_us)
-        if sample.complete_from_us:
-            capped.add(state)
-    for state in (*UNFINISHED, *AWAITING_OPERATOR):
-        latest = by_due(using, state).reverse().values_list(*_COLUMNS, named=True)
-        found = list(latest[: STATE_ROWS + 1])
-        rows += found[:STATE_ROWS]
-        if len(found) > STATE_ROWS:
-            capped.add(state)
-    return RecentMessages(rows, capped, complete_from_us)
+def recent_runs(using: str, *, period_us: int, limit: int) -> dict[str, TalliedRuns]:
+    """Return the tallies of each of the `OUTCOMES` in the last `period_us`, and of `RUNNING`."""
+    ended = EndedRuns(using=using, now_us=now_us(using))
+    period = Period(ended.now_us - period_us, ended.now_us + 1)
+    found = {outcome: _of_outcome(ended, outcome, period, limit) for outcome in OUTCOMES}
+    return found | {RUNNING: ended.tally_running(limit=limit)}
+
+
+def _of_outcome(ended: EndedRuns, outcome: str, period: Period, limit: int) -> TalliedRuns:
+    saved, saved_runs = _saved_tallies(ended.using, outcome, period)
+    # Rows come first, because only they show what an operator has done to a failed task since.
+    if saved_runs < limit - 2 * rollups.ROLLUP_ROWS:
+        found = ended.tally(OUTCOMES[outcome], period, limit=limit)
+        if not (found.complete_from_us and saved):
+            return found
+    parts = []
+    for part in split(period, list(saved)):
+        if part in saved:
+            parts.append(rollups.to_runs(saved[part]))
+            continue
+        parts.append(ended.tally(OUTCOMES[outcome], part, limit=limit))
+        if parts[-1].complete_from_us:
+            break
+    return join(parts)
+
+
+def _saved_tallies(using: str, outcome: str, period: Period) -> tuple[Mapping[Period, str], int]:
+    """Return the rollups within a period, and the number of their runs."""
+    if not has_table(using, CeleryRollup._meta.db_table):
+        return {}, 0
+    within = rollups.saved(using, outcome).filter(
+        until_us__gt=period.from_us, from_us__gte=period.from_us
+    )
+    found = list(within.values_list("from_us", "until_us", "tallies", "runs", named=True))
+    tallies = {Period(each.from_us, each.until_us): each.tallies for each in found}
+    return tallies, sum(each.runs for each in found)

@@ -72,6 +72,8 @@ class TaskSummary:
     longest_ms: int | None
     last_failure_id: str | None
     last_failure_at: datetime | None
+    mean_wait_ms: int | None = None
+    longest_wait_ms: int | None = None
 
     @property
     def is_mostly_failing(self) -> bool:
@@ -80,14 +82,18 @@ class TaskSummary:
 
 
 def summarize(runs: Iterable[TaskRun], *, group_max: int) -> list[TaskSummary]:
-    """Return a summary for each name: mostly failing ones first, then by failures and duration.
+    """Return a summary for each name, the worst first.
 
     `runs` has the newest of each name's groups, and more than `group_max` if the group has more.
     """
     runs_by_task = defaultdict(list)
     for run in sorted(runs, key=lambda run: run.changed_at, reverse=True):
         runs_by_task[run.task].append(run)
-    summaries = [_summary(runs_by_task[task], group_max) for task in sorted(runs_by_task)]
+    return worst_first(_summary(runs_by_task[task], group_max) for task in sorted(runs_by_task))
+
+
+def worst_first(summaries: Iterable[TaskSummary]) -> list[TaskSummary]:
+    """Return the mostly failing names first, then the others by failures and duration."""
     return sorted(summaries, key=_severity, reverse=True)
 
 

@@ -27,6 +27,7 @@ T = TypeVar("T")
 _AWAITING: Final = {
     CeleryState.LOST: Cause.CELERY_TASKS_LOST,
     CeleryState.HELD: Cause.CELERY_TASKS_HELD,
+    CeleryState.FAILED: Cause.CELERY_TASKS_FAILED,
 }
 
 

@@ -107,7 +107,8 @@ def describe_outbox(params: Params) -> ProblemDescription:
 def awaiting_operator(
     cause: Cause, groups: Sequence[RowGroup], now_ms: int
 ) -> Iterator[RawProblem]:
-    """Yield a problem for each queue with lost tasks, or with held ones."""
+    """Yield a problem for each queue with lost tasks or held ones, or a notice of failed ones."""
+    is_notice = cause is Cause.CELERY_TASKS_FAILED
     by_queue = defaultdict(list)
     for group in groups:
         by_queue[group.queue].append(group)
@@ -115,7 +116,7 @@ def awaiting_operator(
         yield RawProblem(
             cause=cause,
             subject=queue,
-            status=HealthStatus.DEGRADED,
+            status=HealthStatus.OK if is_notice else HealthStatus.DEGRADED,
             params=_group_params(of_queue) | _held_params(cause, of_queue),
             since_ms=now_ms - max(group.age_ms for group in of_queue),
         )
@@ -145,6 +146,22 @@ def _describe_lost(queue: str, params: Params) -> ProblemDescription:
         _("Check what each task has done so far. Then send it again, or discard it."),
         _list_command("lost", queue),
         link=_link(_("Review lost tasks"), state="lost", queue_name=queue),
+    )
+
+
+def _describe_failed(queue: str, params: Params) -> ProblemDescription:
+    title = format_lazy(_("The Celery queue {name} has failed tasks"), name=queue or "?")
+    effect = ngettext_lazy(
+        "{count} task has failed and is not retried.",
+        "{count} tasks have failed and are not retried.",
+        params.get("count", 1),
+    )
+    return ProblemDescription(
+        with_detail(title, params.get("task", "")),
+        _counted(effect, params),
+        _("Read their errors and fix the cause. Then send the tasks again, or discard them."),
+        _list_command("failed", queue),
+        link=_link(_("Review failed tasks"), state="failed", queue_name=queue),
     )
 
 
@@ -267,5 +284,6 @@ RULES: Final = RuleSet(
         Cause.CELERY_TASKS_HELD: CauseDefinition(_describe_held),
         Cause.CELERY_TASKS_LOST: CauseDefinition(_describe_lost),
         Cause.CELERY_TASK_FAILING: CauseDefinition(_describe_failing),
+        Cause.CELERY_TASKS_FAILED: CauseDefinition(_describe_failed, check_id="concord.W147"),
     }
 )

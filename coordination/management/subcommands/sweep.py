@@ -12,7 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from coordination import conf
 from coordination.caches.client import pending_deletions
-from coordination.celery_outbox.operator import sweeper_presence
+from coordination.celery_outbox.operator import rollups, sweeper_presence
 from coordination.celery_outbox.sweeper import job as celery_outbox
 from coordination.connections import visits
 from coordination.connections.django_db import database
@@ -176,6 +176,8 @@ def _make_loops(
         loops["other databases"] = lambda stop: DatabaseVisitor(plan, jobs, stop).run()
     if conf.current().celery_outbox:
         loops["Celery's broker"] = celery_outbox.watch_broker
+        for using in rollups.aliases():
+            loops[f"Celery's rollups in {using}"] = partial(rollups.run, using=using)
     if sweeper_presence.is_needed():
         loops["presence"] = sweeper_presence.report_until
     for task_job in _task_jobs(pollers):

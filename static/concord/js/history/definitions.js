@@ -19,6 +19,14 @@ export const GROUPS = {
       chart("doubt", t("Transactions in doubt"), [["in_doubt", t("Peak in doubt"), "wait"]], { whole: true }),
     ],
   },
+  celery: {
+    title: t("Celery queues"),
+    charts: [
+      chart("celery-depth", t("Waiting tasks"), [["backlog", t("Peak waiting tasks"), "wait"]], { whole: true }),
+      chart("celery-wait", t("Time waited"), [["wait_ms", t("Mean"), "busy"], ["wait_ms_max", t("Longest"), "idle"], ["oldest_ms", t("Still waiting"), "wait"]], { format: time }),
+      chart("celery-runs", t("Runs per second"), [["runs", t("Runs"), "ok"], ["failures", t("Failed attempts"), "bad"]]),
+    ],
+  },
   locks: {
     title: t("Locks"),
     charts: [
@@ -55,6 +63,7 @@ const TASKS = chart("tasks", t("Tasks per second"), [["published", t("Enqueued")
 export const compactCharts = (hasOnlyTasks) => ({
   transactions: COMMITS,
   queues: hasOnlyTasks ? TASKS : GROUPS.queues.charts[0],
+  celery: GROUPS.celery.charts[2],
   locks: GROUPS.locks.charts[0],
   counters: GROUPS.counters.charts[0],
   caches: GROUPS.caches.charts[0],

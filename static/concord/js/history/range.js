@@ -46,23 +46,37 @@ export function rangeUrl(range, base = location.href) {
   return url.href;
 }
 
-function setRange(range) {
-  history.pushState(null, "", rangeUrl(range));
+function goTo(url) {
+  history.pushState(null, "", url);
   query.value = location.search;
 }
+
+const setRange = (range) => goTo(rangeUrl(range));
 
 export function zoomTo(from, to) {
   const margin = Math.max(0, SPAN_MIN_MS - (to - from)) / 2;
   setRange({ from: Math.floor((from - margin) / 1000) * 1000, to: Math.ceil((to + margin) / 1000) * 1000 });
 }
 
-function RangeLink({ range, current, children }) {
+function ChoiceLink({ url, current, children }) {
   const follow = (event) => {
     if (event.metaKey || event.ctrlKey || event.shiftKey) return;
     event.preventDefault();
-    setRange(range);
+    goTo(url);
   };
-  return html`<a href=${rangeUrl(range)} aria-current=${current ? "true" : null} onClick=${follow}>${children}</a>`;
+  return html`<a href=${url} aria-current=${current ? "true" : null} onClick=${follow}>${children}</a>`;
+}
+
+const RangeLink = ({ range, ...rest }) => html`<${ChoiceLink} url=${rangeUrl(range)} ...${rest} />`;
+
+// The Celery queue whose charts are shown. The empty name stands for all queues.
+export const currentQueue = () => new URLSearchParams(query.value).get("queue") ?? "";
+
+export function QueueLink({ name, children }) {
+  const url = new URL(query.value || "?", location.href);
+  if (name) url.searchParams.set("queue", name);
+  else url.searchParams.delete("queue");
+  return html`<${ChoiceLink} url=${url.href} current=${name === currentQueue()}>${children}<//>`;
 }
 
 function CustomRange({ shown, onDone }) {

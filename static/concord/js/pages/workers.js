@@ -58,9 +58,11 @@ function Workers() {
 
 const Consumers = ({ row }) => html`${row.takers.join(", ")}${row.silent.length > 0 && html`${row.takers.length > 0 && "; "}<span class="dim">${t("silent: {names}", { names: row.silent.join(", ") })}</span>`}`;
 
-const Queues = () => html`<table class="t ph2"><caption class="vh">${t("Celery queues, those without a worker first")}</caption><thead><tr><th scope="col">${t("Queue")}</th><th scope="col">${t("State")}</th><th scope="col" class="r">${t("Waiting")}</th><th scope="col" class="cut">${t("Workers")}</th></tr></thead>
+const Queues = () => html`<table class="t ph2"><caption class="vh">${t("Celery queues, those without a worker first")}</caption><thead><tr><th scope="col">${t("Queue")}</th><th scope="col">${t("State")}</th><th scope="col" class="r">${t("Waiting")}</th><th scope="col" class="r">${t("Longest wait")}</th><th scope="col" class="cut">${t("Workers")}</th></tr></thead>
   <tbody>${snapshot.value.queues.map((row) => html`<tr key=${row.name}><td class="pm main mono short" title=${row.name}>${row.name}</td><td class="ps"><${State} words=${shell.labels.taken} state=${row.state} /></td>
-    <td class=${`r mono pb ${row.waiting ? "" : "z"}`.trim()}>${row.waiting === null ? "–" : number(row.waiting)}<span class="ponly"> ${t("waiting")}</span></td><td class="cut pa mono"><${Consumers} row=${row} /></td></tr>`)}</tbody></table>`;
+    <td class=${`r mono pb ${row.waiting ? "" : "z"}`.trim()}>${row.waiting === null ? "–" : number(row.waiting)}${row.is_capped && "+"}<span class="ponly"> ${t("waiting")}${row.oldest_ms !== null && `, ${span(row.oldest_ms)}`}</span></td>
+    <td class=${row.oldest_ms === null ? "r mono z" : "r mono"}>${row.oldest_ms === null ? "–" : span(row.oldest_ms)}</td><td class="cut pa mono"><${Consumers} row=${row} /></td></tr>`)}</tbody></table>
+  ${snapshot.value.unreadable.length > 0 && html`<p class="pad bad">${t("These databases cannot be read, so their tasks are left out: {aliases}.", { aliases: snapshot.value.unreadable.join(", ") })}</p>`}`;
 
 mount("sentence", Summary);
 mount("workers", Workers);

@@ -3,7 +3,7 @@ import { useLayoutEffect, useState } from "preact/hooks";
 import { shell } from "../boot.js";
 import { GROUPS, compactCharts } from "../history/definitions.js";
 import { Key, Plot, describeIntervention, pointStart } from "../history/plot.js";
-import { RangePicker, currentRange, rangeKey, rangeUrl } from "../history/range.js";
+import { QueueLink, RangePicker, currentQueue, currentRange, rangeKey, rangeUrl } from "../history/range.js";
 import { t, tn } from "../i18n.js";
 import { subscribe, unsubscribe } from "../live/socket.js";
 import { Topic } from "../live/topic.js";
@@ -90,6 +90,27 @@ function Plots({ data, group, title }) {
     <${Disclosure} summary=${t("Values as a table")} content=${() => html`<${ValueTable} plots=${plots} data=${data} title=${title} />`} />`;
 }
 
+function QueuePlots({ range, queue }) {
+  const { data, error, isLoading } = useTopic(`history:${range} celery ${queue}`);
+  if (error) return html`<p class="pad bad" role="alert">${error}</p>`;
+  if (isLoading) return html`<p class="hist-loading dim"><${Icon} name="glass" />${t("Loading the history…")}</p>`;
+  return html`<${Plots} group="celery" data=${data} title=${queue} />`;
+}
+
+// The charts of all Celery queues together, or of the one that the URL names as `?queue=`.
+function CeleryCard({ data, range }) {
+  const queue = currentQueue();
+  const { title } = GROUPS.celery;
+  const names = [...new Set(["", ...data.celery_queues, queue])];
+  return html`<section class="card" data-group="celery">
+    <header><h2>${title}</h2><div class="seg" role="group" aria-label=${t("Queue")}>
+      ${names.map((name) => html`<${QueueLink} key=${name} name=${name}>${name || t("All queues")}<//>`)}</div></header>
+    ${queue ? html`<${QueuePlots} range=${rangeKey(range)} queue=${queue} />` : html`<${Plots} group="celery" data=${data} title=${title} />`}</section>`;
+}
+
+const GroupCard = ({ data, group }) => html`<section class="card" data-group=${group}>
+  <header><h2>${GROUPS[group].title}</h2></header><${Plots} group=${group} data=${data} title=${GROUPS[group].title} /></section>`;
+
 const compactPlots = (data, hasOnlyTasks) => Object.entries(compactCharts(hasOnlyTasks))
   .filter(([group]) => group in data.series)
   .slice(0, COMPACT_CHARTS)
@@ -117,7 +138,6 @@ export function HistoryCharts({ group = "all", object = "", range: fallback = "a
       ${groups.includes(group) && html`<${Plots} group=${group} data=${data} title=${title} />`}
       ${data && !compact && html`<${Markers} data=${data} />`}
     </section>
-    ${hasCardPerGroup && groups.map((name) => html`<section class="card" key=${name} data-group=${name}>
-      <header><h2>${GROUPS[name].title}</h2></header><${Plots} group=${name} data=${data} title=${GROUPS[name].title} /></section>`)}
+    ${hasCardPerGroup && groups.map((name) => html`<${name === "celery" ? CeleryCard : GroupCard} key=${name} group=${name} data=${data} range=${range} />`)}
   </div>`;
 }

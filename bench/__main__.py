@@ -47,12 +47,13 @@ PARTS = {
     "system": system.measure,
     "footprint": footprint.measure,
     "aged": aged.measure,
+    "aged-celery": aged.measure_celery,
     "scaling": scaling.measure,
     "project-tests": project_tests.measure,
 }
 SECONDS = 80
 """The default time for each table."""
-SHORTER_SECONDS = {"security": 25, "aged": 30}
+SHORTER_SECONDS = {"security": 25, "aged": 30, "aged-celery": 30}
 
 
 def main() -> int:

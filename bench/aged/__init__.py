@@ -1,5 +1,5 @@
 """Benchmarks of a site with a week of data, at two sizes."""
 
-from bench.aged.runner import measure
+from bench.aged.runner import measure, measure_celery
 
-__all__ = ["measure"]
+__all__ = ["measure", "measure_celery"]

@@ -49,6 +49,14 @@ SEARCHES = (
     "task-results/?sort=-duration",
     "find.json?q=order:aaa001-777",
 )
+CELERY_PAGES = (
+    "",
+    "celery-tasks/",
+    *(f"celery-summary/?range={name}" for name in ("15m", "1h", "24h")),
+    "workers/",
+    "history/charts.json?topic=history:24h+all",
+    "history/charts.json?topic=history:24h+celery+mail",
+)
 
 
 class Operator:
@@ -63,7 +71,20 @@ class Operator:
         self._get("/concord/schedule/")  # The first request imports the views.
         dashboard = [f"/concord/{page}" for page in (*DEFAULT_PAGES, *SEARCHES)]
         admin = set(re.findall(r'href="(/admin/coordination/\w+/)"', self._get("/admin/")))
-        for path in (*dashboard, "/metrics", *sorted(admin)):
+        yield from self._open(*dashboard, "/metrics", *sorted(admin))
+
+    def open_celery_pages(self) -> Iterator[tuple[str, Cost]]:
+        self._get("/concord/schedule/")
+        yield from self._open(*(f"/concord/{page}" for page in CELERY_PAGES))
+        if 'id="incomplete"' in self._get("/concord/celery-summary/"):
+            raise CaseFailed("the summary of Celery tasks is incomplete")
+
+    def open_page(self, page: str) -> Cost:
+        self._get("/concord/schedule/")
+        return next(self._open(f"/concord/{page}"))[1]
+
+    def _open(self, *paths: str) -> Iterator[tuple[str, Cost]]:
+        for path in paths:
             with self._site.server.cost(WEB) as cost:
                 self._get(path)
             yield path, cost

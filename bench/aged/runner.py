@@ -2,13 +2,16 @@
 
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 
+from bench.aged.celery_history import add_celery_tasks, is_summed_up
 from bench.aged.order_history import add_orders
 from bench.aged.pages import visiting
 from bench.aged.server import CLIENT, OWNER, Cost, MeteredServer
 from bench.aged.site import Site, step
 from bench.aged.task_history import add_tasks
+from bench.dashboard.system import wait_until
 from bench.dashboard.tables import FigureTable
 from bench.harness.chunks import CaseFailed
 from bench.harness.machine_info import describe_machine
@@ -23,6 +26,9 @@ SQL; finished tasks have no message history, and the charts are empty. small and
 buffers that the statements hit or read, and growth is their ratio. The other columns are those of
 the large site. Each page is opened once. Live pages are open in Chromium while an order arrives
 each second. The last case adds an empty queue for every 500 results.
+
+Two more sites have a day of Celery tasks with 20 names, and of a rare one. For every 100 successes,
+they have 5 retries, 1 failure, 20 countdowns, and 5 tasks that wait in a queue without a worker.
 """
 PACKAGES = ("Django", "django-tasks", "channels", "uvicorn", "psycopg")
 SMALL = 100_000
@@ -40,18 +46,49 @@ SELECT message FROM concord_queue_message WHERE stage = 1 ORDER BY seq DESC LIMI
 
 
 def measure(report: Report, *, seconds: float, broker: str) -> None:
-    """Measure both sites. An idle site is watched for `seconds`."""
-    costs: dict[int, dict[str, Cost]] = {SMALL: {}, LARGE: {}}
+    """Measure all sites. An idle site is watched for `seconds`."""
+    _measure(report, seconds=seconds, broker=broker, only_celery=False)
+
+
+def measure_celery(report: Report, *, seconds: float, broker: str) -> None:
+    """Measure only the sites with Celery tasks."""
+    _measure(report, seconds=seconds, broker=broker, only_celery=True)
+
+
+def _measure(report: Report, *, seconds: float, broker: str, only_celery: bool) -> None:
     with bench_servers(broker) as servers:
         report.begin(NOTES, describe_machine(PACKAGES))
         server = MeteredServer(servers)
-        for size, measured in costs.items():
-            sys.stderr.write(f"measuring a site with {size:,} task results\n")
-            try:
-                measured.update(_measure_site(server, size, seconds))
-            except CaseFailed as error:
-                report.failures.append(f"{size:,} task results: {error}")
-        report.add(_compare(costs[SMALL], costs[LARGE]))
+        if not only_celery:
+            _add_table(report, "task results", partial(_measure_site, server, seconds=seconds))
+        url = servers.environment["CELERY_BROKER_URL"]
+        _add_table(report, "Celery tasks", partial(_measure_celery, server, url, seconds=seconds))
+
+
+def _add_table(
+    report: Report, rows: str, measure_site: Callable[[int], Iterator[tuple[str, Cost]]]
+) -> None:
+    costs: dict[int, dict[str, Cost]] = {SMALL: {}, LARGE: {}}
+    for size, measured in costs.items():
+        sys.stderr.write(f"measuring a site with {size:,} {rows}\n")
+        try:
+            measured.update(measure_site(size))
+        except CaseFailed as error:
+            report.failures.append(f"{size:,} {rows}: {error}")
+    report.add(_compare(rows, costs[SMALL], costs[LARGE]))
+
+
+def _measure_celery(
+    server: MeteredServer, broker_url: str, size: int, seconds: float
+) -> Iterator[tuple[str, Cost]]:
+    site = Site(server, f"celery{size}", broker_url=broker_url)
+    add_celery_tasks(site, size)
+    with visiting(site) as operator:
+        yield "the summary, before a sweeper has run", operator.open_page("celery-summary/")
+        with site.concord("sweep"), site.concord("observe"):
+            wait_until("the rollups and the history", lambda: is_summed_up(site), seconds=600)
+            yield "idle sweeper and observer, a second", server.cost_per_second(OWNER, seconds)
+            yield from operator.open_celery_pages()
 
 
 def _measure_site(server: MeteredServer, size: int, seconds: float) -> Iterator[tuple[str, Cost]]:
@@ -78,8 +115,8 @@ def _measure_site(server: MeteredServer, size: int, seconds: float) -> Iterator[
         raise CaseFailed(f"the copied data is inconsistent: {violated}")
 
 
-def _compare(small: dict[str, Cost], large: dict[str, Cost]) -> FigureTable:
-    table = FigureTable(title=f"{SMALL:,} and {LARGE:,} task results", columns=COLUMNS)
+def _compare(rows: str, small: dict[str, Cost], large: dict[str, Cost]) -> FigureTable:
+    table = FigureTable(title=f"{SMALL:,} and {LARGE:,} {rows}", columns=COLUMNS)
     for case, cost in large.items():
         if case in small:
             before = small[case]["buffers"]

@@ -20,7 +20,9 @@ def step(name: str, *arguments: object) -> tuple[str, str]:
 
 
 class Site:
-    def __init__(self, server: MeteredServer, name: str) -> None:
+    def __init__(self, server: MeteredServer, name: str, *, broker_url: str = "") -> None:
+        """With a broker, the site has CELERY_OUTBOX."""
+        self._broker_url = broker_url
         self.server = server
         self._name = name
         for alias in ALIASES:
@@ -65,4 +67,5 @@ class Site:
             "DJANGO_SETTINGS_MODULE": "bench.aged.project.settings",
             "BENCH_SITE": self._name,
             "BENCH_ROLE": role,
+            "BENCH_BROKER_URL": self._broker_url,
         }

@@ -50,11 +50,11 @@ class Primitive(StrEnum):
     """A kind of object, such as locks or queues, for which the dashboard has history charts."""
 
     TRANSACTIONS = "transactions"
+    CELERY = "celery"
     LOCKS = "locks"
     COUNTERS = "counters"
     QUEUES = "queues"
     CACHES = "caches"
-    CELERY = "celery"
 
 
 class BucketId(NamedTuple):

@@ -13,7 +13,7 @@ from coordination import conf
 from coordination.celery_outbox.core import backlogs
 from coordination.celery_outbox.core.backlogs import QueueBacklog
 from coordination.celery_outbox.core.run_tallies import OUTCOMES, Period
-from coordination.celery_outbox.operator import databases, ended_runs
+from coordination.celery_outbox.operator import databases, ended_runs, rollups
 from coordination.celery_outbox.operator.ended_runs import EndedRuns, TalliedRuns
 from coordination.celery_outbox.operator.waiting_tasks import read_backlogs
 from coordination.history.buckets import BUCKET_S, TOTAL, BucketId, Primitive
@@ -32,8 +32,8 @@ def read_period(since_s: int, until_s: int, recent: Sequence[int]) -> Parts:
     """
     if not conf.current().celery_outbox or until_s <= since_s:
         return
-    period = Period(since_s * _SECOND_US, until_s * _SECOND_US)
-    results = databases.in_each(partial(_read_database, period=period, is_recent=bool(recent)))
+    read = partial(_read_database, since_s=since_s, until_s=until_s, is_recent=bool(recent))
+    results = databases.in_each(read)
     if results.errors:
         return
     runs = ended_runs.join(runs for runs, _waiting in results.found.values())
@@ -52,19 +52,24 @@ def first_run(since_s: int) -> int | None:
 
     def read(using: str) -> int | None:
         ended = EndedRuns(using=using, now_us=databases.now_us(using))
-        return ended.end_of_first(1, _STATES, Period(since_s * _SECOND_US, ended.now_us))
+        return ended.end_of_first(1, _STATES, _covered(since_s, ended.now_us, ended))
 
     ends_us = filter(None, databases.in_each(read).found.values())
     return min(((end_us - 1) // _SECOND_US for end_us in ends_us), default=None)
 
 
 def _read_database(
-    using: str, *, period: Period, is_recent: bool
+    using: str, *, since_s: int, until_s: int, is_recent: bool
 ) -> tuple[TalliedRuns, dict[str, QueueBacklog]]:
     now_us = databases.now_us(using)
     ended = EndedRuns(using=using, now_us=now_us, column="queue", step_us=BUCKET_S * _SECOND_US)
-    runs = ended.tally(_STATES, period, limit=PERIOD_ROWS)
+    runs = ended.tally(_STATES, _covered(since_s, until_s * _SECOND_US, ended), limit=PERIOD_ROWS)
     return runs, read_backlogs(using, now_us) if is_recent else {}
+
+
+def _covered(since_s: int, until_us: int, ended: EndedRuns) -> Period:
+    """Leave out the time of which only the failed runs are still stored."""
+    return Period(max(since_s * _SECOND_US, ended.now_us - rollups.covered_us()), until_us)
 
 
 def _run_parts(runs: TalliedRuns) -> Parts:

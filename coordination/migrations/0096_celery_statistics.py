@@ -11,7 +11,7 @@ MEASUREMENTS = ("runs", "failures", "started", "wait_ms", "wait_ms_max", "oldest
 
 
 class Migration(OnlineMigration):
-    dependencies = [("coordination", "0094_celery_saving")]
+    dependencies = [("coordination", "0095_celery_failures")]
     locked_tables = ["concord_history"]
     operations = [
         CreateWhereMissing(

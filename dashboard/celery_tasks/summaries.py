@@ -20,7 +20,6 @@ from coordination.celery_outbox.operator.ended_runs import TalliedRuns
 from coordination.celery_outbox.operator.recent_runs import RUNNING
 from coordination.django_tasks.core.run_summaries import RunCount, TaskSummary, worst_first
 
-from ..format.timestamps import now_ms
 from ..lists.conditions import time_at
 from ..lists.controls import ListAddress
 from ..lists.filters import FilterTerm, RowFilter
@@ -122,7 +121,7 @@ def read_activity(period_s: float, *, limit: int) -> CeleryActivity:
     complete_from_us = max(found[outcome].complete_from_us for outcome in OUTCOMES)
     if complete_from_us:
         # Comparing a day's failures with the last minute's successes would overstate the rate.
-        comparable = _by_task(_read_runs(now_ms() * 1000 - complete_from_us, limit)[0])
+        comparable = _by_task(_read_runs(period_us, limit, complete_from_us)[0])
     capped = [kind for kind, runs in found.items() if runs.complete_from_us]
     return CeleryActivity(
         tallies=tallies,
@@ -133,8 +132,13 @@ def read_activity(period_s: float, *, limit: int) -> CeleryActivity:
     )
 
 
-def _read_runs(period_us: int, limit: int) -> tuple[dict[str, TalliedRuns], list[str]]:
-    results = read_each(partial(recent_runs.recent_runs, period_us=period_us, limit=limit))
+def _read_runs(
+    period_us: int, limit: int, not_before_us: int = 0
+) -> tuple[dict[str, TalliedRuns], list[str]]:
+    read = partial(
+        recent_runs.recent_runs, period_us=period_us, limit=limit, not_before_us=not_before_us
+    )
+    results = read_each(read)
     found = results.found.values()
     runs = {kind: ended_runs.join(each[kind] for each in found) for kind in _STATES}
     return runs, list(results.errors)

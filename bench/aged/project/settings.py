@@ -53,6 +53,9 @@ COORDINATION = {
     "HISTORY": _RETENTION_S,
     "TRANSACTIONS": {"RETENTION": _RETENTION_S},
 }
+if broker_url := os.environ["BENCH_BROKER_URL"]:
+    COORDINATION["CELERY_OUTBOX"] = True
+    CELERY_BROKER_URL = broker_url
 TASKS = {"default": {"BACKEND": "coordination.django_tasks.QueueBackend"}}
 # One task fails on purpose.
 _QUIET = {"level": "CRITICAL"}

@@ -4,6 +4,7 @@ import time
 from datetime import datetime, timedelta
 from uuid import uuid4
 
+from celery import current_app
 from django.contrib.auth.models import User
 from django.db import connections
 from django.test import Client
@@ -68,6 +69,15 @@ def add_empty_queues(count: int) -> None:
         customer = queue(f"customer.{number}")
         customer.publish(number)
         customer.ack(customer.reserve())
+
+
+def fill_celery_queue(name: str, count: int) -> None:
+    """Give the broker as many messages as there are rows, so that none seems to have vanished."""
+    with current_app.connection_for_write() as connection:
+        waiting = connection.SimpleQueue(name)
+        waiting.clear()
+        for number in range(count):
+            waiting.put(number)
 
 
 def cancel_task(task_id: str) -> None:

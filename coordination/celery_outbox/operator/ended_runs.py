@@ -9,11 +9,10 @@ from django.db import connections
 from coordination import conf
 from coordination.celery_outbox.core.loss_rules import NEVER
 from coordination.celery_outbox.core.run_tallies import Period, RunTally
-from coordination.celery_outbox.core.states import COPY_DAYS, CeleryState, LossReason
+from coordination.celery_outbox.core.states import WITH_ERROR, CeleryState
 from coordination.celery_outbox.operator.samples import by_due
-from coordination.celery_outbox.row_sql import TABLE
+from coordination.celery_outbox.row_sql import COPY_US, TABLE, UNREPORTED_US
 
-_COPY_US: Final = COPY_DAYS * 86_400 * 1_000_000
 _SLACK_US: Final = 1_000_000
 """A worker whose clock is ahead can end a run before its ETA, from which a resent row is kept."""
 _WAIT: Final = """
@@ -34,9 +33,8 @@ FROM (
     WHERE node = %(node)s AND state = %(state)s AND due_us >= %(first)s AND due_us < %(last)s
     ORDER BY due_us DESC LIMIT %(limit)s) part
 GROUP BY name, start_us, is_counted"""
-_HAD_FAILED: Final = (
-    f"starts > 0 AND error NOT IN ('', '{LossReason.WORKER}', '{LossReason.VANISHED}')"
-)
+# Any other discarded row has ended with its discard.
+_HAD_FAILED: Final = f"error <> '' AND eta_us <= ended_us AND due_us - ended_us > {COPY_US}"
 
 
 class RunGroup(NamedTuple):
@@ -111,8 +109,8 @@ class EndedRuns:
         """No index has `ended_us`, but a row is due at one of a few fixed times after its end."""
         has_ended = f"ended_us >= {period.from_us} AND ended_us < {period.until_us}"
         if state is CeleryState.DISCARDED:  # It is kept from its discard, which came after its end.
-            due = Period(period.from_us + _COPY_US, NEVER)
-            yield _DueRange(due, f"{has_ended} AND {_HAD_FAILED}", _COPY_US)
+            due = Period(period.from_us + COPY_US, UNREPORTED_US)
+            yield _DueRange(due, f"{has_ended} AND {_HAD_FAILED}", COPY_US)
             return
         for kept_us in self._retentions_us(state):
             is_kept = f"due_us - ended_us BETWEEN {kept_us} AND {kept_us + _SLACK_US}"
@@ -122,14 +120,19 @@ class EndedRuns:
     def _retentions_us(self, state: CeleryState) -> list[int]:
         """Return for how long rows are kept, also those that have ended under earlier settings."""
         if state not in self._retentions:
-            ttl_us = conf.current().op_id_ttl_ms * 1000
-            found = [ttl_us, max(ttl_us, _COPY_US)]
+            settings = conf.current()
+            ttl_us = settings.op_id_ttl_ms * 1000
+            candidates = [ttl_us, max(ttl_us, COPY_US)]
+            if state in WITH_ERROR and settings.celery_failed_ttl_ms:
+                candidates.append(settings.celery_failed_ttl_ms * 1000)
             rows = by_due(self.using, state).values_list("due_us", "ended_us")
             later = rows.filter(due_us__gt=self.now_us + ttl_us + _SLACK_US)
-            for due_us, ended_us in (*rows[:1], *later[:1]):
-                if all(abs(due_us - ended_us - known) > _SLACK_US for known in found):
-                    found.append(due_us - ended_us)
-            self._retentions[state] = sorted(set(found))
+            candidates += [due_us - ended_us for due_us, ended_us in (*rows[:1], *later[:1])]
+            found: list[int] = []
+            for kept_us in sorted(candidates):
+                if not found or kept_us > found[-1] + _SLACK_US:
+                    found.append(kept_us)
+            self._retentions[state] = found
         return self._retentions[state]
 
     def _tally(self, state: CeleryState, part: _DueRange, limit: int) -> TalliedRuns:

@@ -15,10 +15,12 @@ SUMMARY_ROWS: Final = 100_000
 RUNNING: Final = "running"
 
 
-def recent_runs(using: str, *, period_us: int, limit: int) -> dict[str, TalliedRuns]:
+def recent_runs(
+    using: str, *, period_us: int, limit: int, not_before_us: int = 0
+) -> dict[str, TalliedRuns]:
     """Return the tallies of each of the `OUTCOMES` in the last `period_us`, and of `RUNNING`."""
     ended = EndedRuns(using=using, now_us=now_us(using))
-    period = Period(ended.now_us - period_us, ended.now_us + 1)
+    period = Period(max(ended.now_us - period_us, not_before_us), ended.now_us + 1)
     found = {outcome: _of_outcome(ended, outcome, period, limit) for outcome in OUTCOMES}
     return found | {RUNNING: ended.tally_running(limit=limit)}
 

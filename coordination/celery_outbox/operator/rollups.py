@@ -28,7 +28,9 @@ _BURST_MAX: Final = 1_000_000
 
 def covered_us() -> int:
     """Return for how long after its end every run is still stored."""
-    return min(conf.current().op_id_ttl_ms * 1000, RANGE_MAX_US)
+    settings = conf.current()
+    kept_ms = min(settings.op_id_ttl_ms, settings.celery_failed_ttl_ms or settings.op_id_ttl_ms)
+    return min(kept_ms * 1000, RANGE_MAX_US)
 
 
 def saved(using: str, outcome: str) -> QuerySet[CeleryRollup]:

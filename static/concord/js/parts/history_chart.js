@@ -104,7 +104,7 @@ function CeleryCard({ data, range }) {
   const names = [...new Set(["", ...data.celery_queues, queue])];
   return html`<section class="card" data-group="celery">
     <header><h2>${title}</h2><div class="seg" role="group" aria-label=${t("Queue")}>
-      ${names.map((name) => html`<${QueueLink} key=${name} name=${name}>${name || t("All queues")}<//>`)}</div></header>
+      ${names.map((name) => html`<${QueueLink} key=${name} name=${name}><span title=${name}>${name || t("All queues")}</span><//>`)}</div></header>
     ${queue ? html`<${QueuePlots} range=${rangeKey(range)} queue=${queue} />` : html`<${Plots} group="celery" data=${data} title=${title} />`}</section>`;
 }
 

@@ -183,3 +183,23 @@ def test_an_open_incident_ends_and_its_charts_grow_without_a_reload(web, open_ta
         record_history("counters", changes=70)
         expect(page.locator("h1 .st")).to_have_text("Ended")
         expect(page.locator(".hist-canvas")).to_have_accessible_name("Changes: between 7 and 7.")
+
+
+def test_a_celery_queue_is_chosen_and_stays_chosen(web, open_tab):
+    runs = {"runs": 30, "failures": 5, "started": 30, "wait_ms": 6_000, "wait_ms_max": 900}
+    record_history("celery", ago_s=600, seconds=580, backlog=47, oldest_ms=4_000, **runs)
+    record_history("celery", key=LONG_NAME, ago_s=300, seconds=100, backlog=40, **runs)
+    record_history("celery", key="mail", ago_s=300, seconds=280, backlog=7, **runs)
+    with open_tab(web, viewer()) as page:
+        live(page, "/history/")
+        card = page.locator('[data-group="celery"]')
+        expect(card.locator("canvas")).to_have_count(3)
+        take(page, "history-celery")
+        card.get_by_role("link", name="mail").click()
+        page.get_by_role("link", name="5 min").click()
+        page.reload()
+
+        expect(card.get_by_role("link", name="mail")).to_have_attribute("aria-current", "true")
+        card.get_by_text("Values as a table").click()
+        expect(card.get_by_role("cell", name="7", exact=True).first).to_be_visible()
+        expect(card.get_by_role("cell", name="47", exact=True)).to_have_count(0)

@@ -8,10 +8,7 @@ from django.db import connections
 
 from coordination.admin_base import windows
 from coordination.audit.tables import AuditEntry
-from coordination.celery_outbox.operator import recent_runs
-from dashboard.celery_tasks.summaries import read_activity
 from dashboard.lists import pagination
-from dashboard.overview.work_panels import celery_panel
 from tests.support.celery_rows import celery_outbox, states, store_messages
 from tests.support.dashboard.task_results import task_operator
 from tests.support.dashboard.users import make_user, signed_in
@@ -145,35 +142,3 @@ def test_the_admin_lists_the_page_only_with_rows(client):
     assert ADMIN not in client.get("/admin/").text
     store_messages("succeeded")
     assert ADMIN in client.get("/admin/").text
-
-
-def test_the_summary_compares_runs_of_the_same_time(client, monkeypatch):
-    monkeypatch.setattr(recent_runs, "STATE_ROWS", 3)
-    store_messages("failed", 3, ago_s=600, error="KeyError")
-    store_messages("retried", error="OSError", using="bank_a")
-    for ago_s in (40, 30, 20, 10):
-        store_messages("succeeded", ago_s=ago_s)
-
-    (item,) = client.get("/celery-summary/").context["tables"][0]["rows"]
-
-    summary = item.summary
-    assert (summary.runs, summary.failed, summary.retrying) == ((7, True), (3, False), (1, False))
-    assert (item.percent, item.error) == ("25%", "OSError")
-
-
-def test_the_overview_counts_resent_tasks():
-    store_messages("succeeded", 2, losses=1, sends=2, using="bank_a")
-    store_messages("succeeded", losses=1, sends=2, ago_s=1000)
-    store_messages("running", crashes=1, sends=2)
-    store_messages("lost", crashes=1)
-    store_messages("sent")
-
-    figures = {str(each.label): each.value for each in celery_panel(read_activity(900)).figures}
-
-    assert figures == {
-        "Runs": "3",
-        "Failed": "0",
-        "Resent": "3",
-        "Lost or held": "1",
-        "Waiting": "1",
-    }

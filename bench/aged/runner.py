@@ -61,7 +61,7 @@ def _measure(report: Report, *, seconds: float, broker: str, only_celery: bool) 
         server = MeteredServer(servers)
         if not only_celery:
             _add_table(report, "task results", partial(_measure_site, server, seconds=seconds))
-        url = servers.environment["CELERY_BROKER_URL"]
+        url = servers.environment["REDIS_URL"]
         _add_table(report, "Celery tasks", partial(_measure_celery, server, url, seconds=seconds))
 
 

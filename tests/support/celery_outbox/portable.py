@@ -139,6 +139,30 @@ def resend():
         until(lambda: process.poll() is not None)
 
 
+def sum_up():
+    """Check the statements of the summary, its rollups and the backlogs."""
+    from coordination.celery_outbox.core.run_tallies import by_key
+    from coordination.celery_outbox.operator import databases, ended_runs, rollups, waiting_tasks
+    from coordination.celery_outbox.operator.recent_runs import recent_runs
+    from tests.support.celery_rows import store_messages
+
+    def tallies(limit):
+        found = ended_runs.join(recent_runs("default", period_us=10**9, limit=limit).values())
+        return by_key(each for each in found.tallies if each[0].name == "shop.send")
+
+    store_messages("failed", 8, ago_s=60, error="KeyError", task_id="a|b")
+    store_messages("sent", 3, ago_s=60)
+    ((group, tally),) = tallies(100).items()
+    assert (tally.runs, tally.last_error, tally.last_failure_id) == (8, "KeyError", "a|b"), tally
+    rollups.ROLLUP_ROWS = 8
+    assert rollups.roll_up("default") == 1
+    assert tallies(6) == {group: tally}
+    waiting_tasks.BACKLOG_ROWS = 2
+    backlog = waiting_tasks.read_backlogs("default", databases.now_us("default"))["mail"]
+    assert (backlog.waiting, backlog.is_capped, backlog.oldest_ms // 60_000) == (2, True, 1)
+    messages(task="shop.send").delete()
+
+
 def main():
     django.setup()
     call_command("migrate", verbosity=0)
@@ -149,6 +173,7 @@ def main():
     facts["rows"] = sorted(messages().exclude(task_id="read-only").values_list(*columns))
     facts["effects"] = sorted(groups().values_list("name", flat=True))
     facts["records"] = records().filter(forget_at__lt=Now() + timedelta(days=30)).count()
+    sum_up()
     messages().update(due_us=0)
     sweep()
     facts["rows after pruning"] = messages().count()

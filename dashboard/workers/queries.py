@@ -10,6 +10,7 @@ from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
 from coordination.celery_outbox.operator import databases
+from coordination.celery_outbox.operator.health_queries import OutboxSymptoms
 from coordination.celery_outbox.tables import CeleryWorker
 from coordination.celery_support.backlog import backlog
 from coordination.celery_support.routing import can_reach_workers
@@ -84,7 +85,8 @@ def read_workers(now_ms: int) -> WorkersData:
     queues = celery_queue_rows(
         rows, names, backlog(dict.fromkeys(names)), missing_workers, lists_all_workers=not error
     )
-    queues = with_backlogs(queues, waiting.queues, _other_workers() if waiting.queues else {})
+    lacks_worker = any(row.name in waiting.queues and not row.takers for row in queues)
+    queues = with_backlogs(queues, waiting.queues, _served_elsewhere() if lacks_worker else ())
     missing = {
         name for row in queues if row.state is CeleryQueueState.DESERTED for name in row.silent
     }
@@ -109,15 +111,17 @@ def _read_waiting() -> WaitingTasks:
         return WaitingTasks({}, [records_alias()])
 
 
-def _other_workers() -> dict[str, str]:
-    """Return, by queue, a worker without Concord that the sweeper has lately seen."""
+def _served_elsewhere() -> set[str]:
+    """Return the queues that a worker without Concord has lately served, as health sees it."""
 
-    def read(using: str) -> dict[str, str]:
-        since_us = databases.now_us(using) - thresholds.RESTART_MS * 1000
+    def read(using: str) -> set[str]:
+        look = OutboxSymptoms.of(using)
         workers = CeleryWorker.objects.using(using).filter(node=conf.current().node, claims=False)
-        return dict(workers.filter(seen_us__gt=since_us).values_list("queue", "worker"))
+        seen = workers.filter(seen_us__gt=look.now_us - thresholds.RESTART_MS * 1000)
+        drained = look.drained_queues(within_ms=thresholds.CELERY_WAIT_MS)
+        return drained.union(seen.values_list("queue", flat=True))
 
-    return databases.in_each(read, [records_alias()]).found.get(records_alias(), {})
+    return set().union(*databases.in_each(read).found.values())
 
 
 def _queues_with_missing_worker(health: Health, node: str) -> list[str]:

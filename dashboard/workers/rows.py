@@ -114,7 +114,7 @@ class CeleryQueueRow:
     """Whether more tasks may be waiting."""
     oldest_ms: int | None = None
     """For how long the oldest of them has been due. Only tasks of CELERY_OUTBOX have an age."""
-    takers: tuple[str, ...]
+    takers: tuple[Text, ...]
     silent: tuple[str, ...]
     """The workers of this queue that have stopped sending heartbeats."""
     left_ms: int | None = None
@@ -192,14 +192,14 @@ def celery_queue_rows(
 def with_backlogs(
     rows: Iterable[CeleryQueueRow],
     backlogs: Mapping[str, QueueBacklog],
-    other_workers: Mapping[str, str],
+    served_elsewhere: Collection[str],
 ) -> tuple[CeleryQueueRow, ...]:
     """Add what the outbox knows: the waiting tasks, and the workers that send no heartbeats."""
     found = []
     for row in rows:
         known = _with_backlog(row, backlogs[row.name]) if row.name in backlogs else row
-        if not row.takers and row.name in other_workers:
-            known = replace(known, takers=(other_workers[row.name],))
+        if not row.takers and row.name in served_elsewhere:
+            known = replace(known, takers=(_("a worker without Concord"),))
         found.append(known)
     return _deserted_first(found)
 

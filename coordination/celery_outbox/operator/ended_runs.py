@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from django.db import connections
@@ -112,8 +113,9 @@ class EndedRuns:
             due = Period(period.from_us + COPY_US, UNREPORTED_US)
             yield _DueRange(due, f"{has_ended} AND {_HAD_FAILED}", COPY_US)
             return
-        for kept_us in self._retentions_us(state):
-            is_kept = f"due_us - ended_us BETWEEN {kept_us} AND {kept_us + _SLACK_US}"
+        for kept_us, next_us in pairwise([*self._retentions_us(state), NEVER]):
+            # The ranges may overlap, but each row counts in only one.
+            is_kept = f"due_us - ended_us >= {kept_us} AND due_us - ended_us < {next_us}"
             due = Period(period.from_us + kept_us, period.until_us + kept_us + _SLACK_US)
             yield _DueRange(due, f"{has_ended} AND {is_kept}", kept_us)
 

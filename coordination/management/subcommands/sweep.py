@@ -176,14 +176,14 @@ def _make_loops(
         loops["other databases"] = lambda stop: DatabaseVisitor(plan, jobs, stop).run()
     if conf.current().celery_outbox:
         loops["Celery's broker"] = celery_outbox.watch_broker
-        for using in rollups.aliases():
-            loops[f"Celery's rollups in {using}"] = partial(rollups.run, using=using)
     if sweeper_presence.is_needed():
         loops["presence"] = sweeper_presence.report_until
     for task_job in _task_jobs(pollers):
         loops[task_job.name] = task_job.run
     if coordinator is None:
         return loops
+    for using in rollups.aliases():  # Only the dashboard reads them, and it needs PostgreSQL.
+        loops[f"Celery's rollups in {using}"] = partial(rollups.run, using=using)
     poller = pollers.get(coordinator)
     return loops | {
         "transactions": partial(sweeper.run, poller=poller),

@@ -194,6 +194,8 @@ def test_workers_lists_each_queue_with_due_tasks(monkeypatch):
     assert queues() == expected | {"bulk": (4, False, 10, "deserted")}
     monkeypatch.setattr(waiting_tasks, "BACKLOG_ROWS", 3)
     assert queues() == expected | {"bulk": (3, True, 10, "deserted")}
+    store_messages("handed_over", queue="export", ago_s=5)
+    assert queues()["export"] == (2, False, 2, "taken"), "another service serves it"
 
 
 @pytest.mark.usefixtures("client")

@@ -151,7 +151,6 @@ class CeleryRollup(models.Model):
     outcome = ExactTextField(max_length=16)
     from_us = models.BigIntegerField()
     until_us = models.BigIntegerField()
-    runs = models.IntegerField()
     # JSON: for each task name and state, those two and the fields of a `RunTally`.
     tallies = models.TextField()
 

@@ -22,7 +22,6 @@ class Migration(OnlineMigration):
                 ("outcome", ExactTextField(max_length=16)),
                 ("from_us", models.BigIntegerField()),
                 ("until_us", models.BigIntegerField()),
-                ("runs", models.IntegerField()),
                 ("tallies", models.TextField()),
             ],
             options={

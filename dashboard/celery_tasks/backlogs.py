@@ -12,14 +12,14 @@ from coordination.celery_outbox.operator.waiting_tasks import read_backlogs
 from .table import read_each
 
 
-class WaitingTasks(NamedTuple):
+class CeleryBacklogs(NamedTuple):
     """The backlog of each queue, without the tasks of the `unreadable` databases."""
 
     queues: dict[str, QueueBacklog]
     unreadable: list[str]
 
 
-def read_waiting() -> WaitingTasks:
+def read_waiting() -> CeleryBacklogs:
     """Read the backlogs. Raises QueryTimeoutError."""
     results = read_each(lambda using: read_backlogs(using, now_us(using)))
-    return WaitingTasks(backlogs.add_up(results.found.values()), list(results.errors))
+    return CeleryBacklogs(backlogs.add_up(results.found.values()), list(results.errors))

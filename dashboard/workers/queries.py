@@ -25,7 +25,7 @@ from coordination.translatable import Text
 from coordination.workers.heartbeat_store import get_heartbeat_store
 from coordination.workers.types import ProcessStatus
 
-from ..celery_tasks.backlogs import WaitingTasks, read_waiting
+from ..celery_tasks.backlogs import CeleryBacklogs, read_waiting
 from ..database import QueryTimeoutError, records_alias
 from ..format.problems import WORKER_CAUSES, with_symptoms
 from ..limits import OUTAGE_S, WORKER_ROWS
@@ -102,13 +102,13 @@ def read_workers(now_ms: int) -> WorkersData:
     )
 
 
-def _read_waiting() -> WaitingTasks:
+def _read_waiting() -> CeleryBacklogs:
     if not uses_celery_outbox():
-        return WaitingTasks({}, [])
+        return CeleryBacklogs({}, [])
     try:
         return read_waiting()
     except QueryTimeoutError:  # The processes can still be shown.
-        return WaitingTasks({}, [records_alias()])
+        return CeleryBacklogs({}, [records_alias()])
 
 
 def _served_elsewhere() -> set[str]:

@@ -55,6 +55,10 @@ class TalliedRuns(NamedTuple):
     complete_from_us: int = 0
     """Earlier runs may be missing, because of the limit. It is 0 if none is."""
 
+    def only(self, state: str) -> "TalliedRuns":
+        """Return the tallies of one state."""
+        return self._replace(tallies=[each for each in self.tallies if each[0].state == state])
+
 
 def join(parts: Iterable[TalliedRuns]) -> TalliedRuns:
     """Return the tallies of several states, periods or databases together."""
@@ -95,6 +99,14 @@ class EndedRuns:
         """Add up the runs that have not ended."""
         return self._tally(CeleryState.RUNNING, _DueRange(Period(0, NEVER), "1 = 1"), limit)
 
+    def count(self, state: CeleryState, period: Period, *, limit: int) -> int:
+        """Count the rows that `tally` would read. Reads only the index."""
+        rows = by_due(self.using, state).values("due_us")
+        return sum(
+            rows.filter(due_us__gte=part.due.from_us, due_us__lt=part.due.until_us)[:limit].count()
+            for part in self._due_ranges(state, period)
+        )
+
     def end_of_first(self, count: int, states: Iterable[CeleryState], period: Period) -> int | None:
         """Return a time by which `count` rows of one state had ended. Reads only the index."""
         ends_us = []
@@ -116,7 +128,8 @@ class EndedRuns:
         for kept_us, next_us in pairwise([*self._retentions_us(state), NEVER]):
             # The ranges may overlap, but each row counts in only one.
             is_kept = f"due_us - ended_us >= {kept_us} AND due_us - ended_us < {next_us}"
-            due = Period(period.from_us + kept_us, period.until_us + kept_us + _SLACK_US)
+            slack_us = _SLACK_US if kept_us >= COPY_US else 0
+            due = Period(period.from_us + kept_us, period.until_us + kept_us + slack_us)
             yield _DueRange(due, f"{has_ended} AND {is_kept}", kept_us)
 
     def _retentions_us(self, state: CeleryState) -> list[int]:
@@ -130,11 +143,7 @@ class EndedRuns:
             rows = by_due(self.using, state).values_list("due_us", "ended_us")
             later = rows.filter(due_us__gt=self.now_us + ttl_us + _SLACK_US)
             candidates += [due_us - ended_us for due_us, ended_us in (*rows[:1], *later[:1])]
-            found: list[int] = []
-            for kept_us in sorted(candidates):
-                if not found or kept_us > found[-1] + _SLACK_US:
-                    found.append(kept_us)
-            self._retentions[state] = found
+            self._retentions[state] = sorted(set(candidates))
         return self._retentions[state]
 
     def _tally(self, state: CeleryState, part: _DueRange, limit: int) -> TalliedRuns:
@@ -145,7 +154,7 @@ class EndedRuns:
             failure=self._failure_text(state),
             condition=part.condition,
         )
-        params = {
+        params: dict[str, Any] = {
             "node": conf.current().node,
             "state": state.value,
             "first": part.due.from_us,
@@ -154,7 +163,7 @@ class EndedRuns:
         }
         with connections[self.using].cursor() as cursor:
             cursor.execute(sql, params)
-            groups = [_StoredGroup(*row[:5], row[5:]) for row in cursor.fetchall()]
+            groups = [_StoredGroup._make((*row[:5], row[5:])) for row in cursor.fetchall()]
         tallies = [
             (RunGroup(group.name, state.value, group.start_us), group.tally)
             for group in groups

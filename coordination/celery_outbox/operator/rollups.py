@@ -58,11 +58,12 @@ def _save_next(ended: EndedRuns, outcome: str) -> bool:
     if rollups.filter(until_us__lte=first_us).exists():
         rollups.filter(until_us__lte=first_us).delete()
     last_us = rollups.order_by("-until_us").values_list("until_us", flat=True).first()
-    from_us = last_us or first_us
-    settled = Period(from_us, ended.now_us - SETTLE_US)
+    settled = Period(last_us or first_us, ended.now_us - SETTLE_US)
     until_us = ended.end_of_first(ROLLUP_ROWS, states, settled)
     if until_us is None:
         return False
+    # A summary uses only the rollups within its range, so the first begins with its first run.
+    from_us = last_us or (ended.end_of_first(1, states, settled) or until_us) - 1
     found = ended.tally(states, Period(from_us, until_us), limit=_BURST_MAX)
     if found.complete_from_us:
         return False
@@ -74,7 +75,6 @@ def _save_next(ended: EndedRuns, outcome: str) -> bool:
         outcome=outcome,
         from_us=from_us,
         until_us=until_us,
-        runs=sum(tally.runs for tally in tallies.values()),
         tallies=json.dumps([(key.name, key.state, *tally) for key, tally in tallies.items()]),
     )
     # Another sweeper may have saved it.

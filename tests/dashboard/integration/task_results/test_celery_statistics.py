@@ -82,8 +82,10 @@ def test_the_summary_adds_up_every_database_and_retention(client):
     assert 'id="incomplete"' not in page.text
 
 
-def test_an_operators_repair_does_not_undo_a_failed_run(client):
-    failed = store_messages("failed", 2, error="KeyError", ago_s=5)
+def test_an_operators_repair_shows_although_a_rollup_has_the_failed_runs(client, monkeypatch):
+    monkeypatch.setattr(rollups, "ROLLUP_ROWS", 2)
+    failed = store_messages("failed", 2, error="KeyError", ago_s=60)
+    assert rollups.roll_up("default") == 1
     lost = store_messages("lost", error="WorkerLostError")
     rows = row_changes.messages("default")
     row_changes.send_again(rows.filter(pk=failed[0].pk))

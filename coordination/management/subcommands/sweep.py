@@ -12,7 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from coordination import conf
 from coordination.caches.client import pending_deletions
-from coordination.celery_outbox.operator import sweeper_presence
+from coordination.celery_outbox.operator import rollups, sweeper_presence
 from coordination.celery_outbox.sweeper import job as celery_outbox
 from coordination.connections import visits
 from coordination.connections.django_db import database
@@ -182,6 +182,8 @@ def _make_loops(
         loops[task_job.name] = task_job.run
     if coordinator is None:
         return loops
+    for using in rollups.aliases():  # Only the dashboard reads them, and it needs PostgreSQL.
+        loops[f"Celery's rollups in {using}"] = partial(rollups.run, using=using)
     poller = pollers.get(coordinator)
     return loops | {
         "transactions": partial(sweeper.run, poller=poller),

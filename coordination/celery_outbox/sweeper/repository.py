@@ -25,6 +25,8 @@ from coordination.connections.django_db.replicas import is_replica
 BATCH_SIZE: Final = 1_000
 CHECK_ROWS: Final = 5_000
 """How many messages of one queue and priority a statement reads."""
+FIRST_CHECK_ROWS: Final = 100
+"""The same for the first statement, which is the only one for a backlog without a loss."""
 CHECK_PAGES: Final = 20
 """How many such statements one check makes."""
 SUSPECT: Final = f"is_suspect = true, due_us = {LEASE_END}"
@@ -179,10 +181,11 @@ class DueMessages:
         found: dict[str, GoneMessage] = {}
         from_us = 0
         for _ in range(CHECK_PAGES):
-            rows = self._sql.rows(_GONE, from_us=from_us, limit=CHECK_ROWS, **params)
+            limit = CHECK_ROWS if from_us else min(FIRST_CHECK_ROWS, CHECK_ROWS)
+            rows = self._sql.rows(_GONE, from_us=from_us, limit=limit, **params)
             page = [GoneMessage(*row) for row in rows]
             found |= {message.id: message for message in page if message.created_us < before_us}
-            if len(page) < CHECK_ROWS or not from_us < page[-1].created_us < before_us:
+            if len(page) < limit or not from_us < page[-1].created_us < before_us:
                 break
             from_us = page[-1].created_us
         return list(found.values())

@@ -11,6 +11,8 @@ HOLD_US: Final = 300 * 1_000_000
 """The lease of a message that waits in a worker. It ends early if that worker falls silent."""
 LATE_US: Final = 6 * 1_000_000
 """A worker that has been silent for this long has missed a report."""
+LINGER_US: Final = 300 * 1_000_000
+"""How long RabbitMQ may go on delivering to a frozen worker, at Celery's default heartbeat."""
 WORKER_RETENTION_US: Final = 24 * 3600 * 1_000_000
 NEVER: Final = 2**62
 HOSTNAME_MAX: Final = 200

@@ -89,6 +89,8 @@ class QueueEvidence:
     """When a message that had vanished from the queue was last held."""
     has_limit: bool = False
     """Whether the app has told the broker to drop messages."""
+    is_pushed: bool = False
+    """Whether the broker delivers to a worker that does not ask, until its connection times out."""
 
     @cached_property
     def is_served(self) -> bool:
@@ -130,11 +132,10 @@ class QueueEvidence:
     def allowances(self, message: GoneMessage) -> dict[SweepReason, int]:
         """Return how many vanished messages, with this one among them, each failure explains."""
         found = {}
-        if message.sent_us < self.crash_us:
+        sent_us = message.sent_us - (loss_rules.LINGER_US if self.is_pushed else 0)
+        if prefetch := loss_rules.dead_prefetch(self.workers, sent_us=sent_us, now_us=self.now_us):
             # Each process of a pool can have one more, which is acknowledged but not yet claimed.
-            found[SweepReason.WORKER_DIED] = 2 * loss_rules.dead_prefetch(
-                self.workers, sent_us=message.sent_us, now_us=self.now_us
-            )
+            found[SweepReason.WORKER_DIED] = 2 * prefetch
         if not message.losses and self.broker.is_hidden:
             found[SweepReason.BROKER_HIDDEN] = DOUBT_SIZE
         elif not message.losses and message.precedes(self.broker.eviction_us):

@@ -98,10 +98,12 @@ class QueueCheck:
                 self._apply(verdict, ids)
 
     def _decide(self, gone: Sequence[GoneMessage]) -> dict[str, MessageVerdict]:
+        app = surroundings.projects_app()
         evidence = replace(
             self._evidence,
             held_us=self._rows.last_held_us(self._queue),
-            has_limit=celery_routes.drops_messages(surroundings.projects_app(), self._queue),
+            has_limit=celery_routes.drops_messages(app, self._queue),
+            is_pushed=celery_routes.is_rabbitmq(app),
         )
         verdicts = vanishing.decide_fates(gone, evidence, now_us=self._now_us)
         if any(verdict.reason in _MAY_BE_A_STRANGERS for verdict in verdicts.values()):

@@ -68,6 +68,7 @@ def test_long_outage_of_the_database_only_delays_tasks(request, servers, broker)
         start_busy_worker(site, "plain", "late", "atomic")
         for task in ("plain", "late", "atomic"):
             site.send(task, "waiting", QUEUE, copies=5)
+        site.wait(lambda: site.rows(QUEUE, "sends") == {1: 18})
 
         servers.stop("postgresql")
         try:

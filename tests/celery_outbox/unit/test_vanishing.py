@@ -271,3 +271,17 @@ def test_former_workers_are_forgotten_except_those_that_mark_a_change():
     ]
 
     assert loss_rules.prunable(workers, now_us=NOW) == ["second", "earlier", "died earlier"]
+
+
+@pytest.mark.parametrize(
+    ("is_pushed", "later_us", "verdict"),
+    [
+        (True, 310 * SECOND_US - 1, "RESEND worker_died"),
+        (True, 310 * SECOND_US, "HOLD no_evidence"),
+        (False, LEASE_US, "HOLD no_evidence"),
+    ],
+)
+def test_frozen_worker_of_rabbitmq_gets_messages_for_five_minutes(is_pushed, later_us, verdict):
+    frozen = seen(DEAD, SENT - later_us)
+
+    assert fate(gone(), workers=[LIVE, frozen], is_pushed=is_pushed) == verdict

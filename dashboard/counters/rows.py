@@ -16,6 +16,7 @@ from django.utils.translation import gettext as _
 from coordination.counters.core.events import change_kind, counter_key
 from coordination.counters.core.types import DELETED
 
+from ..format import labels
 from ..format.timestamps import epoch_ms
 from ..limits import COUNTING_MS
 from ..lists.filters import FilterGrammar, FilterTerm, TimeSource
@@ -51,6 +52,7 @@ COUNTER_STATES: Final = tuple(state.value for state in CounterState)
 COUNTER_GRAMMAR: Final = FilterGrammar(
     keys=("state", "name", "value", "store", "window"),
     choices={"state": COUNTER_STATES},
+    labels={"state": labels.state_labels(labels.COUNTER_STATES)},
     time=TimeSource(column="changed_at", attribute="changed_ms"),
 )
 

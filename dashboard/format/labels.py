@@ -6,6 +6,7 @@ The hues are `ok` (verified or done), `busy` (in progress), `wait` (undecided), 
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final
 
 from django.utils.translation import gettext_lazy as _
@@ -169,6 +170,11 @@ WINDOWS: Final[dict[str, Text]] = {
 
 The keys are columns of `RollUp`.
 """
+
+
+def state_labels(states: Mapping[str, tuple[Text, str, str, bool]]) -> dict[str, Text]:
+    """Return only the label of each state."""
+    return {state: looks[0] for state, looks in states.items()}
 
 
 def for_scripts() -> dict[str, Any]:

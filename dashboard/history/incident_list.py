@@ -12,6 +12,7 @@ from django.utils.translation import gettext_lazy as _
 from coordination.health.records import Incident
 from coordination.health.types import Cause, HealthStatus
 
+from ..format.labels import HEALTH_STATES
 from ..lists.conditions import any_of, filter_to_q, time_at
 from ..lists.export import time_value
 from ..lists.filters import FilterGrammar, FilterTerm, RowFilter, TimeSource
@@ -63,6 +64,10 @@ INCIDENT_LIST: Final[ListPage[IncidentRow, Any]] = ListPage(
             "state": ("open", "ended"),
             "severity": (HealthStatus.DEGRADED.value, HealthStatus.DOWN.value),
             "cause": tuple(each.value for each in Cause),
+        },
+        labels={
+            "state": {"open": _("Still open"), "ended": _("Ended")},
+            "severity": {status: HEALTH_STATES[status][0] for status in ("degraded", "down")},
         },
         time=TimeSource(column="started_at"),
     ),

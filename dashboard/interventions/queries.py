@@ -8,7 +8,7 @@ from typing import Any, Final
 from django.db.models import Case, F, Q, QuerySet, TextField, Value, When
 from django.utils.translation import gettext_lazy as _
 
-from coordination.admin_base.audit_labels import ACTION_LABELS, ENTRY_POINT_LABELS
+from coordination.admin_base.audit_labels import ACTION_LABELS, ENTRY_POINT_LABELS, RESULT_LABELS
 from coordination.admin_base.audit_log import audited_actions
 from coordination.audit.actions import Action
 from coordination.audit.tables import EntryStatus
@@ -36,6 +36,10 @@ INTERVENTION_GRAMMAR: Final = FilterGrammar(
         ),
         "result": tuple(_RESULTS),
         "via": tuple(ENTRY_POINT_LABELS),
+    },
+    labels={
+        "result": {value: RESULT_LABELS[status] for value, status in _RESULTS.items()},
+        "via": ENTRY_POINT_LABELS,
     },
     time=TimeSource(column="at"),
 )

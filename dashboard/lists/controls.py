@@ -37,8 +37,8 @@ _EXAMPLES: Final = {
     "age": (">30s", ">5m", "<1s"),
     "value": (">0", "<0"),
     WINDOW_KEY: ("50000", "all"),
-    **dict.fromkeys(("queue", "dead", "ready"), (">0", ">10")),
 }
+_COUNT_EXAMPLES: Final = (">0", ">10")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -149,10 +149,12 @@ def filter_keys(grammar: FilterGrammar, queried: Collection[str]) -> list[dict[s
 
     For the keys in `queried`, the browser requests the values from the server.
     """
+    examples = _EXAMPLES | dict.fromkeys(grammar.counts, _COUNT_EXAMPLES)
     return [
         {
             "key": key,
-            "values": grammar.choices.get(key) or _EXAMPLES.get(key, ()),
+            "names": grammar.names_of(key),
+            "values": grammar.choices.get(key) or examples.get(key, ()),
             "queried": key in queried,
         }
         for key in grammar.all_keys

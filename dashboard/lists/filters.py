@@ -2,8 +2,9 @@
 
 Terms are combined with AND, commas in a value mean OR, and a leading minus means NOT. Each list has
 its own `FilterGrammar`. A `RowFilter` can test rows in memory (`matches()`), and each list's
-`queries` module translates it to SQL. A word such as `file:1`, which does not start with one of the
-list's keys, is plain text.
+`queries` module translates it to SQL. A word such as `file:1` must be quoted unless it starts with
+one of the list's keys. As plain text, `-queu:bulk` would match every row, and a bulk action would
+take them all.
 """
 
 from __future__ import annotations
@@ -13,12 +14,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, tzinfo
 from difflib import get_close_matches
-from functools import partial
 from typing import Final, Protocol
 
+from django.utils import translation
 from django.utils.translation import gettext as _
 
 from coordination.admin_base.windows import WINDOW_KEY, RowWindow
+from coordination.translatable import Text
 
 from ..format import timestamps
 from ..limits import FILTER_CHARS, FILTER_TERMS
@@ -29,7 +31,9 @@ _UNIT_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "min": 60_000, "h": 3_600_0
 _AGE: Final = re.compile(r"^([<>])=?(\d{1,9}(?:\.\d{1,3})?)(ms|s|min|m|h|d)$")
 _COUNT: Final = re.compile(r"^([<>])(=?)(\d{1,6})$")
 _VALUE: Final = re.compile(r"^([<>])(=?)(-?\d{1,16})$")
-_KEY: Final = re.compile(r"([A-Za-z_]+)[:\uff1a]")
+_KEY: Final = re.compile(r"([-+!(]*[^\W\d][\w.-]*)[:\uff1a](?!//)")
+"""Whatever may be meant as a key, such as `queue-name:` or `!state:`. A URL's scheme is none."""
+_COMMA: Final = "[,\uff0c]"
 _TEXT: Final = re.compile(r'"([^"]*)"|“([^"”]*)”|([^\s"]+)')
 _SPACED_TIME: Final = re.compile(rf"(?:{SPACED_TIME})(?!\S)", re.IGNORECASE)
 _INVISIBLE: Final = re.compile("[\u200b\ufeff]")
@@ -42,6 +46,15 @@ At this value, `nmae` is a typo of `name`, but `order` is not a typo of `owner`.
 
 class FilterError(ValueError):
     """The filter text is invalid. The message names the term and the rule."""
+
+
+class UnknownKeyError(FilterError):
+    """A term starts with a key that the list does not have."""
+
+    def __init__(self, message: str, *, as_text: RowFilter) -> None:
+        super().__init__(message)
+        self.as_text = as_text
+        """The filter that searches for such terms as plain text."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,6 +76,12 @@ class FilterGrammar:
 
     keys: tuple[str, ...]
     choices: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    labels: Mapping[str, Mapping[str, Text]] = field(default_factory=dict)
+    """For enumerated keys, the word that the column shows for each value. It is accepted too."""
+    aliases: Mapping[str, str] = field(default_factory=dict)
+    """Other names of keys, such as the header of a key's column, and the key that each means."""
+    counts: tuple[str, ...] = ()
+    """The keys that compare a count, as in `dead:>0`."""
     time: TimeSource | None = None
     """The timestamp that `since:` and `until:` filter on. If None, the list lacks those keys."""
 
@@ -70,6 +89,22 @@ class FilterGrammar:
     def all_keys(self) -> tuple[str, ...]:
         """The list's own filter keys, then `since` and `until` if it can be filtered by time."""
         return (*self.keys, *TIME_KEYS) if self.time else self.keys
+
+    def key_for(self, word: str) -> str | None:
+        """Return the key that a typed word names, if any."""
+        name = word.lower().replace("-", "_")
+        return name if name in self.all_keys else self.aliases.get(name)
+
+    def names_of(self, key: str) -> list[str]:
+        """Return a key and its aliases."""
+        return [key, *(alias for alias, meant in self.aliases.items() if meant == key)]
+
+    def labelled(self, key: str) -> dict[str, str]:
+        """Return the value for each label of a key, in English and in the viewer's language."""
+        labels = self.labels.get(key, {})
+        with translation.override(None):
+            english = {str(label): value for value, label in labels.items()}
+        return english | {str(label): value for value, label in labels.items()}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,8 +127,6 @@ class FilterTerm:
     """
     time: TimeSource | None = None
     relative: bool = False
-    similar_key: str = field(default="", compare=False)
-    """For a plain-text term, the filter key it may misspell, such as `name` for `nmae:x`."""
 
     def __str__(self) -> str:
         sign = "-" if self.negated else ""
@@ -194,8 +227,9 @@ def parse_filter(text: str, grammar: FilterGrammar, zone: tzinfo = UTC) -> RowFi
             shows all times in UTC.
 
     Raises:
-        FilterError: The text has a mistyped key, an invalid value, an unclosed quote, or too many
-            characters or terms.
+        FilterError: The text has an invalid value, an unclosed quote, or too many characters or
+            terms.
+        UnknownKeyError: The text has a key that the list lacks.
     """
     if len(text) > FILTER_CHARS:
         message = _("The filter has {count} characters; the maximum is {maximum}.")
@@ -206,10 +240,14 @@ def parse_filter(text: str, grammar: FilterGrammar, zone: tzinfo = UTC) -> RowFi
     if text.count('"') % 2:
         raise FilterError(_("The filter has an unclosed quotation mark."))
     terms: list[FilterTerm] = []
+    unknown_keys = []
     context = TimeContext(now_ms=timestamps.now_ms(), zone=zone)
     while text:
         negated = text.startswith("-") and text[1:2].strip() != ""
-        term, text = _read_term(text[negated:], grammar, context)
+        text = text[negated:]
+        if (prefix := _KEY.match(text)) and not grammar.key_for(prefix[1]):
+            unknown_keys.append(prefix[1])
+        term, text = _read_term(text, grammar, context)
         if term.key == WINDOW_KEY and negated:
             raise FilterError(_("“{term}” cannot be negated. Remove the minus.").format(term=term))
         if term.key == "since" and not negated:
@@ -220,7 +258,10 @@ def parse_filter(text: str, grammar: FilterGrammar, zone: tzinfo = UTC) -> RowFi
         message = _("The filter has {count} terms; the maximum is {maximum}.")
         raise FilterError(message.format(count=len(terms), maximum=FILTER_TERMS))
     _check_range(terms)
-    return RowFilter(terms=tuple(terms))
+    row_filter = RowFilter(terms=tuple(terms))
+    if unknown_keys:
+        raise UnknownKeyError(_describe_unknown_key(unknown_keys[0], grammar), as_text=row_filter)
+    return row_filter
 
 
 def clean_text(text: str) -> str:
@@ -234,8 +275,9 @@ def alternatives(row_filter: RowFilter, grammar: FilterGrammar) -> list[RowFilte
     Each one treats a `key:value` term as plain text, because `store:5` may be an object's name.
     """
     found = []
+    validated = {WINDOW_KEY, *_AMOUNTS, *TIME_KEYS, *grammar.counts, *grammar.choices}
     for index, term in enumerate(row_filter.terms):
-        if term.key not in {"text", "name", WINDOW_KEY, *_AMOUNTS, *TIME_KEYS, *grammar.choices}:
+        if term.key not in {"text", "name", *validated}:
             terms = list(row_filter.terms)
             terms[index] = replace(
                 term, key="text", values=(f"{term.key}:{','.join(term.values)}",)
@@ -244,32 +286,43 @@ def alternatives(row_filter: RowFilter, grammar: FilterGrammar) -> list[RowFilte
     return found
 
 
-def mistyped_key(term: FilterTerm) -> FilterError:
-    """Return the "Did you mean" error for a text term that looks like a misspelled filter key."""
-    message = _(
-        "Unknown filter key “{key}:”. Did you mean “{known}”? To search for this text, put it in "
-        "quotation marks."
-    )
-    key = re.split("[:\uff1a]", term.values[0])[0]
-    return FilterError(message.format(key=key, known=term.similar_key))
+def _describe_unknown_key(word: str, grammar: FilterGrammar) -> str:
+    sentences = [_("Unknown filter key “{key}:”.").format(key=word)]
+    names = [*grammar.all_keys, *grammar.aliases]
+    if close := get_close_matches(word.lower(), names, n=1, cutoff=_TYPO_SIMILARITY):
+        sentences.append(_("Did you mean “{known}”?").format(known=close[0]))
+    keys = ", ".join("/".join(grammar.names_of(key)) for key in grammar.all_keys)
+    sentences.append(_("The keys of this list are: {keys}.").format(keys=keys))
+    sentences.append(_("To search for text that contains a colon, put it in quotation marks."))
+    return " ".join(sentences)
 
 
 def _read_term(text: str, grammar: FilterGrammar, context: TimeContext) -> tuple[FilterTerm, str]:
     """Return the term at the start of `text`, ignoring negation, and the rest of the text."""
     prefix = _KEY.match(text)
-    if prefix is None or prefix[1].lower() not in grammar.all_keys:
+    if prefix is None or (key := grammar.key_for(prefix[1])) is None:
         value, rest = _read_value(text)
-        term = FilterTerm(key="text", values=(value,))
-        return (term if prefix is None else _check_typo(term, prefix[1], grammar, context)), rest
-    key, text = prefix[1].lower(), text[prefix.end() :]
+        return FilterTerm(key="text", values=(value,)), rest
+    text = text[prefix.end() :]
     following = _KEY.match(text.lstrip().removeprefix("-"))
-    if not (following and following[1].lower() in grammar.all_keys):
+    if not (following and grammar.key_for(following[1])):
         text = text.lstrip()
-    if key in TIME_KEYS and (spaced := _SPACED_TIME.match(text)):
+    if spaced := _match_spaced_value(key, text, grammar):
         value, rest = spaced[0], text[spaced.end() :]
     else:
         value, rest = _read_value(text)
     return _keyed_term(key, value, grammar, context), rest
+
+
+def _match_spaced_value(key: str, text: str, grammar: FilterGrammar) -> re.Match[str] | None:
+    """Match a value whose spaces need no quotation marks: a time, or labels such as `in doubt`."""
+    if key in TIME_KEYS:
+        return _SPACED_TIME.match(text)
+    if key not in grammar.labels:
+        return None
+    longest_first = sorted(grammar.labelled(key), key=len, reverse=True)
+    value = "|".join([*map(re.escape, longest_first), r"[\w-]+"])
+    return re.match(rf"(?:{value})(?:{_COMMA}(?:{value}))*(?!\S)", text, re.IGNORECASE)
 
 
 def _read_value(text: str) -> tuple[str, str]:
@@ -278,7 +331,7 @@ def _read_value(text: str) -> tuple[str, str]:
 
 
 def _keyed_term(key: str, value: str, grammar: FilterGrammar, context: TimeContext) -> FilterTerm:
-    separator = "[,\uff0c]" if key in grammar.choices else ","
+    separator = _COMMA if key in grammar.choices else ","
     values = tuple(part.strip() for part in re.split(separator, value) if part.strip())
     if not values:
         raise FilterError(_("“{key}:” needs a value.").format(key=key))
@@ -288,30 +341,11 @@ def _keyed_term(key: str, value: str, grammar: FilterGrammar, context: TimeConte
         return _window_term(value)
     if key in _AMOUNTS:
         return _AMOUNTS[key](value)
+    if key in grammar.counts:
+        return _count(key, value)
     if key in grammar.choices:
-        values = tuple(_choice(key, part, grammar.choices[key]) for part in values)
+        values = tuple(_choice(key, part, grammar) for part in values)
     return FilterTerm(key=key, values=values)
-
-
-def _check_typo(
-    term: FilterTerm, prefix: str, grammar: FilterGrammar, context: TimeContext
-) -> FilterTerm:
-    """Check whether a plain-text term such as `stat:held` starts with a misspelled filter key.
-
-    Raise FilterError if the value makes the typo certain, as `held` is a valid `state`. Otherwise
-    return the term, with any similar key in `similar_key`: `stats:daily` may be a real name.
-    """
-    keys = get_close_matches(prefix.lower(), grammar.all_keys, n=1, cutoff=_TYPO_SIMILARITY)
-    if not keys:
-        return term
-    term = replace(term, similar_key=keys[0])
-    try:
-        meant = _keyed_term(keys[0], term.values[0][len(prefix) + 1 :], grammar, context)
-    except FilterError:
-        return term
-    if meant.key in {*_AMOUNTS, *grammar.choices} or meant.relative:
-        raise mistyped_key(term)
-    return term
 
 
 def _time_term(key: str, value: str, context: TimeContext) -> FilterTerm:
@@ -376,21 +410,25 @@ def _comparison_term(key: str, value: str, sign: str, equal: str, number: str) -
     return FilterTerm(key=key, values=(value,), above=sign == ">", amount=int(number) + adjustment)
 
 
-_AMOUNTS: Final[Mapping[str, Callable[[str], FilterTerm]]] = {
-    "age": _age,
-    "value": _value,
-    **{key: partial(_count, key) for key in ("queue", "dead", "ready")},
-}
+_AMOUNTS: Final[Mapping[str, Callable[[str], FilterTerm]]] = {"age": _age, "value": _value}
 
 
-def _choice(key: str, value: str, choices: tuple[str, ...]) -> str:
-    """Return the choice that matches `value`, ignoring case and reading `-` or a space as `_`.
+def _fold(word: str) -> str:
+    return re.sub("[- ]", "_", word.strip().lower())
+
+
+def _choice(key: str, value: str, grammar: FilterGrammar) -> str:
+    """Return the choice that `value` or its label names, ignoring case, `-`, `_` and spaces.
 
     Raises FilterError if no choice matches.
     """
-    for spelling in (value, re.sub("[- ]", "_", value.strip().lower())):
+    choices = grammar.choices[key]
+    for spelling in (value, _fold(value)):
         if spelling in choices:
             return spelling
+    for label, choice in grammar.labelled(key).items():
+        if _fold(label) == _fold(value):
+            return choice
     if close := get_close_matches(value, choices, n=1):
         message = _("“{value}” is not a valid {key}. Did you mean “{known}”?")
         raise FilterError(message.format(value=value, key=key, known=close[0]))

@@ -37,7 +37,14 @@ from ..web.rendering import template_name
 from . import controls
 from .controls import ListAddress
 from .export import EXPORT_FORMATS, EXPORT_ROWS, export_response, export_values
-from .filters import FilterError, FilterGrammar, RowFilter, alternatives, mistyped_key, parse_filter
+from .filters import (
+    FilterError,
+    FilterGrammar,
+    RowFilter,
+    UnknownKeyError,
+    alternatives,
+    parse_filter,
+)
 from .pagination import ListQueries, RowPage
 from .quick_filters import Facets, chips
 from .selection import SelectionError, posted_ids
@@ -130,13 +137,15 @@ class ListPage(Generic[Row, Cursor]):
                 return self._export_selection(request)
             address = replace(address, sort=self._parse_sort(query.get("sort", "")))
             row_filter = parse_filter(text, self.grammar, controls.viewer_zone(request))
-            self._check_typos(row_filter)
             filtered = replace(address, row_filter=row_filter)
             if "add" in query:
                 return HttpResponseRedirect(filtered.url())
             if "format" in query:
                 return self._export(filtered, query["format"])
             return self._render_rows(request, filtered, context)
+        except UnknownKeyError as unknown:
+            error, status = str(unknown), HTTPStatus.BAD_REQUEST
+            context["as_text_url"] = address.filtered(unknown.as_text)
         except (FilterError, SelectionError) as invalid:
             error, status = str(invalid), HTTPStatus.BAD_REQUEST
         except QueryTimeoutError:
@@ -161,16 +170,6 @@ class ListPage(Generic[Row, Cursor]):
         if self.table is None:
             return Coverage()
         return self.table.coverage(row_filter, sort or self._parse_sort(self.default_sort), now)
-
-    def _check_typos(self, row_filter: RowFilter) -> None:
-        """Raise FilterError for a search text that looks like a misspelled key, such as `nmae:x`.
-
-        The text is accepted if any row contains it.
-        """
-        for term in row_filter.terms:
-            contains_text = RowFilter(terms=(replace(term, negated=False),))
-            if term.similar_key and not self.has_match(contains_text):
-                raise mistyped_key(term)
 
     def _parse_sort(self, text: str) -> SortOrder | None:
         return parse_sort(text, self.table.sorts) if self.table else None
@@ -263,6 +262,7 @@ class ListPage(Generic[Row, Cursor]):
             "exports": [(each, address.url(format=each)) for each in exports],
             "export_rows": EXPORT_ROWS,
             "alternatives": [],
+            "as_text_url": "",
             "window": None,
             "facets": self.facets.to_context(address.row_filter, counts or {}, address.filtered),
         }

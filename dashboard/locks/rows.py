@@ -49,17 +49,20 @@ class LockState(StrEnum):
 IDLE_RANK: Final = 2
 """The list's last group: the locks without a holder, a waiter or a violation."""
 LOCK_STATES: Final = tuple(state.value for state in LockState)
-LOCK_GRAMMAR: Final = FilterGrammar(
-    keys=("state", "name", "owner", "queue", "store", "kind", "window"),
-    choices={"state": LOCK_STATES, "kind": tuple(kind.value for kind in ResourceKind)},
-    time=TimeSource(column="changed_at", attribute="changed_ms"),
-)
 _KINDS: Final[dict[str, Text]] = {
     "lock": pgettext_lazy("kind of lock", "lock"),
     "semaphore": pgettext_lazy("kind of lock", "semaphore"),
     "election": pgettext_lazy("kind of lock", "election"),
     "barrier": pgettext_lazy("kind of lock", "barrier"),
 }
+LOCK_GRAMMAR: Final = FilterGrammar(
+    keys=("state", "name", "owner", "queue", "store", "kind", "window"),
+    choices={"state": LOCK_STATES, "kind": tuple(kind.value for kind in ResourceKind)},
+    labels={"state": labels.state_labels(labels.LOCK_STATES), "kind": _KINDS},
+    aliases={"holder": "owner", "waiters": "queue"},
+    counts=("queue",),
+    time=TimeSource(column="changed_at", attribute="changed_ms"),
+)
 _MODES: Final[dict[str, Text]] = {
     "exclusive": pgettext_lazy("lock mode", "exclusive"),
     "shared": pgettext_lazy("lock mode", "shared"),

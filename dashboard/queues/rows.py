@@ -13,6 +13,7 @@ from typing import Any, Final, Self
 
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 
+from ..format import labels
 from ..format.timestamps import epoch_ms
 from ..limits import BACKING_UP_MS, QUEUE_BUSY_MS, QUEUE_SILENT_MS
 from ..lists.filters import FilterGrammar, FilterTerm, TimeSource
@@ -54,6 +55,9 @@ QUEUE_STATES: Final = tuple(state.value for state in QueueState)
 QUEUE_GRAMMAR: Final = FilterGrammar(
     keys=("state", "name", "store", "dead", "ready"),
     choices={"state": QUEUE_STATES},
+    labels={"state": labels.state_labels(labels.QUEUE_STATES)},
+    aliases={"queue": "name"},
+    counts=("dead", "ready"),
     time=TimeSource(column="event_at", attribute="event_ms"),
 )
 

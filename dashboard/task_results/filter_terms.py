@@ -2,15 +2,36 @@
 
 from __future__ import annotations
 
+from typing import Final, NamedTuple
+
 from django.db.models import Q
+from django.db.models.lookups import IsNull
 
 from coordination.django_tasks.operator.scopes import ALL_STATES, TaskScope
-from coordination.django_tasks.operator.states import READY_STATES
+from coordination.django_tasks.operator.states import EXPIRED_LABEL, READY_STATES, STOPPING_LABEL
 from coordination.django_tasks.operator.task_filter import TaskFilter
+from coordination.django_tasks.tables import SKIPPED, call_text
+from coordination.translatable import Text
 
-from ..lists.conditions import name_matches, time_at
+from ..lists.conditions import any_of, name_matches, time_at
 from ..lists.filters import FilterTerm, RowFilter
 from ..lists.globs import is_literal
+from .rows import SKIPPED_LABEL
+
+
+class SpecialBadge(NamedTuple):
+    """A word that the status column shows for some tasks of a state. No index serves it."""
+
+    label: Text
+    state: str
+    condition: Q
+
+
+SPECIAL_BADGES: Final = {
+    "stopping": SpecialBadge(STOPPING_LABEL, "running", Q(stop_request__isnull=False)),
+    "expired": SpecialBadge(EXPIRED_LABEL, "cancelled", Q(has_expired=True)),
+    "skipped": SpecialBadge(SKIPPED_LABEL, "successful", Q(IsNull(call_text(SKIPPED), False))),
+}
 
 
 def to_task_filter(row_filter: RowFilter, database: str) -> TaskFilter:
@@ -23,6 +44,7 @@ def to_task_filter(row_filter: RowFilter, database: str) -> TaskFilter:
             scope = _within_time(scope, term)
         elif term.key == "status":
             scope = scope.within(_states(term))
+            unindexed &= _badge_condition(term)
         elif term.key == "task" and not term.negated and all(map(is_literal, term.values)):
             scope = scope.named(term.values)
         elif term.key != "text":
@@ -39,9 +61,25 @@ def to_task_filter(row_filter: RowFilter, database: str) -> TaskFilter:
     )
 
 
+def _whole_states(term: FilterTerm) -> frozenset[str]:
+    return ALL_STATES & {*term.values, *(READY_STATES if "ready" in term.values else ())}
+
+
+def _badges(term: FilterTerm) -> list[SpecialBadge]:
+    return [SPECIAL_BADGES[value] for value in term.values if value in SPECIAL_BADGES]
+
+
 def _states(term: FilterTerm) -> frozenset[str]:
-    states = frozenset(term.values).union(READY_STATES if "ready" in term.values else ())
-    return ALL_STATES - states if term.negated else states
+    if term.negated:
+        return ALL_STATES - _whole_states(term)
+    return _whole_states(term) | {badge.state for badge in _badges(term)}
+
+
+def _badge_condition(term: FilterTerm) -> Q:
+    shown = any_of(Q(state=badge.state) & badge.condition for badge in _badges(term))
+    if not shown:
+        return Q()
+    return ~shown if term.negated else shown | Q(state__in=_whole_states(term))
 
 
 def _within_time(scope: TaskScope, term: FilterTerm) -> TaskScope:

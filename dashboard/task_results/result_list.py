@@ -34,12 +34,15 @@ from ..lists.tables import PositionedRow
 from ..lists.views import ListPage, PlainListItem
 from ..lists.windows import ListWindow
 from . import queries
+from .filter_terms import SPECIAL_BADGES
 from .rows import TaskResultRow, badge
 from .table import TaskTable
 
 GRAMMAR: Final = FilterGrammar(
     keys=("status", "task", "queue_name", "backend", "window"),
-    choices={"status": (*STATE_LABELS, "ready")},
+    choices={"status": (*STATE_LABELS, "ready", *SPECIAL_BADGES)},
+    labels={"status": STATE_LABELS | {name: each.label for name, each in SPECIAL_BADGES.items()}},
+    aliases={"state": "status", "queue": "queue_name"},
     time=TimeSource(column="enqueued_at"),
 )
 _ENQUEUED: Final = SortColumn(

@@ -31,7 +31,8 @@ _LOOKS: Final = {
 }
 """The icon and colour of each state, and whether only the icon is coloured."""
 EXPIRED_BADGE: Final = {"label": EXPIRED_LABEL, "icon": "clock", "hue": "idle", "muted": True}
-SKIPPED_BADGE: Final = {"label": _("Skipped"), "icon": "ended", "hue": "idle", "muted": True}
+SKIPPED_LABEL: Final = _("Skipped")
+SKIPPED_BADGE: Final = {"label": SKIPPED_LABEL, "icon": "ended", "hue": "idle", "muted": True}
 STOPPING_BADGE: Final = {"label": STOPPING_LABEL, "icon": "glass", "hue": "wait", "muted": False}
 
 

@@ -11,11 +11,13 @@ from enum import StrEnum
 from typing import Any, Final
 
 from django.utils.functional import lazy
+from django.utils.translation import gettext_lazy, pgettext_lazy
 
 from coordination import conf
 from coordination.security.redaction import MASK, redact_text
 from coordination.translatable import Text
 
+from ..format import labels
 from ..format.timestamps import epoch_ms, epoch_us
 from ..limits import IN_DOUBT_AFTER_MS
 from ..lists.filters import FilterGrammar, FilterTerm, TimeSource
@@ -45,6 +47,15 @@ TRANSACTION_STATES: Final = tuple(state.value for state in TransactionDisplaySta
 TRANSACTION_GRAMMAR: Final = FilterGrammar(
     keys=("state", "name", "protocol", "outcome", "participant", "node", "age", "window"),
     choices={"state": TRANSACTION_STATES, "outcome": ("committed", "aborted", "none")},
+    labels={
+        "state": labels.state_labels(labels.TRANSACTION_STATES),
+        "outcome": {
+            "committed": pgettext_lazy("outcome", "commit"),
+            "aborted": pgettext_lazy("outcome", "abort"),
+            "none": gettext_lazy("none yet"),
+        },
+    },
+    aliases={"duration": "age"},
     time=TimeSource(column="begun_at", attribute="begun_ms"),
 )
 

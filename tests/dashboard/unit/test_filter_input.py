@@ -5,16 +5,21 @@ from types import SimpleNamespace
 from zoneinfo import ZoneInfo
 
 import pytest
+from django.utils import translation
 from hypothesis import given
 from hypothesis import strategies as st
 
 from dashboard.feed.live_lists import LiveList
-from dashboard.format import timestamps
+from dashboard.feed.sources import GRAMMARS
+from dashboard.format import labels, timestamps
 from dashboard.lists.filters import FilterError, FilterGrammar, TimeSource, parse_filter
 
 GRAMMAR = FilterGrammar(
     keys=("state", "name", "owner", "queue", "store"),
     choices={"state": ("held", "ran_out")},
+    labels={"state": {"held": "Held", "ran_out": "Lease expired"}},
+    aliases={"lock_holder": "owner"},
+    counts=("queue",),
     time=TimeSource(column="at", attribute="at_ms"),
 )
 SHANGHAI = ZoneInfo("Asia/Shanghai")
@@ -31,8 +36,11 @@ def clock(monkeypatch):
 @pytest.mark.parametrize(
     ("typed", "canonical"),
     [
-        ("file:1", '"file:1"'),
-        ("Order:42 -stats:daily", '"Order:42" -"stats:daily"'),
+        ('"Order:42" -"stats:daily"', '"Order:42" -"stats:daily"'),
+        ("https://shop.test/a 14:30 w1@host:4", '"https://shop.test/a" "14:30" "w1@host:4"'),
+        ("-Lock-Holder:ann", "-owner:ann"),
+        ("state:lease expired,held x", 'state:ran_out,held "x"'),
+        ('state:"Lease expired" state:lease-expired', "state:ran_out state:ran_out"),
         ("name:file:1", "name:file:1"),
         ('"queue:emails"', '"queue:emails"'),
         ("State: Ran-Out", "state:ran_out"),
@@ -70,6 +78,10 @@ def test_a_duration_counts_back_from_now(clock, typed):
         ("stat:held", "Did you mean “state”"),
         ("snice:15m", "Did you mean “since”"),
         ("queue:emails", "quotation marks"),
+        ("-file:1", "are: state, name, owner/lock_holder, queue, store, since, until. To search"),
+        ("x -kwargs.order:7", "Unknown filter key “kwargs.order:”"),
+        ("--state:held", "Unknown filter key “-state:”"),
+        ("-状态\uff1aheld", "Unknown filter key “状态:”"),
         ("state: name:x", "needs a value"),
         ("since:01/02/2026", "year first"),
         ("since:2026-02-30", "not a valid time"),
@@ -83,6 +95,22 @@ def test_a_duration_counts_back_from_now(clock, typed):
 def test_an_invalid_or_ambiguous_filter_is_explained(typed, message):
     with pytest.raises(FilterError, match=message):
         parse_filter(typed, GRAMMAR, SHANGHAI)
+
+
+@pytest.mark.parametrize("language", ["en", "zh-hans"])
+@pytest.mark.parametrize(
+    ("name", "states"),
+    [
+        ("transactions", labels.TRANSACTION_STATES),
+        ("locks", labels.LOCK_STATES),
+        ("counters", labels.COUNTER_STATES),
+        ("queues", labels.QUEUE_STATES),
+    ],
+)
+def test_a_list_accepts_each_state_as_its_column_shows_it(name, states, language):
+    with translation.override(language):
+        for state, (label, *_looks) in states.items():
+            assert str(parse_filter(f"state:{label}", GRAMMARS[name])) == f"state:{state}"
 
 
 @given(st.lists(st.sampled_from([*'-:" ,“”9TZ+', "since:", "name:", "12:00", "2026-03-01", "h"])))

@@ -7,7 +7,7 @@ const SHOWN = 12;
 const quoted = (value) => (/\s/.test(value) ? `"${value}"` : value);
 const Option = ({ label, hint }) => html`<span class="mono">${label}</span>${hint && html`<small>${hint}</small>`}`;
 
-// `keys` describes the list's filter keys: `{ key, values, queried }`.
+// `keys` describes the list's filter keys: `{ key, names, values, queried }`. `names` adds the aliases.
 export function suggestFilters(input, keys) {
   const list = Object.assign(document.createElement("ul"), { id: "suggestions", className: "options" });
   list.setAttribute("aria-label", t("Filter suggestions"));
@@ -33,8 +33,8 @@ export function suggestFilters(input, keys) {
 
   // Suggest the keys that start with the word, and whole terms whose value does.
   function keyOptions(word, start) {
-    const named = keys.filter(({ key }) => key.startsWith(word))
-      .map(({ key, values }) => ({ label: `${key}:`, hint: values.slice(0, 4).join(", "), text: `${key}:`, start }));
+    const named = keys.flatMap(({ names, values }) => names.filter((name) => name.startsWith(word)).slice(0, 1)
+      .map((name) => ({ label: `${name}:`, hint: values.slice(0, 4).join(", "), text: `${name}:`, start })));
     const terms = word === "" ? [] : keys.flatMap(({ key, values }) => values.filter((value) => value.startsWith(word))
       .map((value) => ({ label: `${key}:${value}`, text: `${key}:${value}`, start, complete: true })));
     return [...named, ...terms].slice(0, SHOWN);
@@ -47,7 +47,7 @@ export function suggestFilters(input, keys) {
     const word = before.match(/\S*$/)[0].replace(/^-/, "");
     const [, name, typed] = word.match(/^(\w+)[:：](?:.*,)?(.*)$/) ?? [];
     if (name === undefined) return show(keyOptions(word.toLowerCase(), before.length - word.length));
-    const known = keys.find(({ key }) => key === name.toLowerCase());
+    const known = keys.find(({ names }) => names.includes(name.toLowerCase()));
     const start = before.length - typed.length;
     show(valueOptions(known?.values ?? [], typed, start));
     if (!known?.queried) return undefined;

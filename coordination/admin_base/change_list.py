@@ -86,18 +86,20 @@ class WindowedChangeList(ChangeList):
                 rows = rows if filtered is None else filtered
         return rows
 
-    def _window(self, request: HttpRequest) -> RowWindow:
-        try:
-            return RowWindow.parse(request.GET.get(WINDOW_KEY, str(RowWindow())))
-        except ValueError as error:
-            messages.error(request, str(error))
-            raise IncorrectLookupParameters(error) from error
-
     def _cover(self, request: HttpRequest, exclude_parameters: Any = None) -> Coverage:
-        window = self._window(request)
+        window = requested_window(request)
         scope = self._scope(request, exclude_parameters)
         also = self.model_admin.always_listed(self.query.strip().strip('"'), scope.db)
         return window.cover(scope, self.model_admin.window_column, also=also)
+
+
+def requested_window(request: HttpRequest) -> RowWindow:
+    """Return the window in a list's URL. An invalid one is reported as Django reports a lookup."""
+    try:
+        return RowWindow.parse(request.GET.get(WINDOW_KEY, str(RowWindow())))
+    except ValueError as error:
+        messages.error(request, str(error))
+        raise IncorrectLookupParameters(error) from error
 
 
 class _IndexedDates:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from django.db.models import Q
+from functools import cache, partial
+
 from django.http import HttpRequest
 from django.utils.translation import gettext as _
 
@@ -12,13 +13,14 @@ from coordination.audit.actions import Action
 from coordination.celery_outbox.operator import actions
 from coordination.celery_outbox.operator.interventions import AUDIT_OBJECT
 from coordination.celery_outbox.operator.listing import eligible_rows, to_selection
+from coordination.celery_outbox.operator.message_filter import describe_omissions
 from coordination.celery_outbox.row_changes import messages
 
 from ..lists.filters import parse_filter
 from ..package import reverse_page
 from ..task_results.confirmations import TaskDialogs
 from ..web.actions import ActionPage, disabled_reason
-from .filter_terms import GRAMMAR, named_states, to_condition
+from .filter_terms import GRAMMAR, to_message_filter
 from .table import read_each
 
 
@@ -44,18 +46,18 @@ def _return_url(attempt: ActionAttempt) -> str:
 def _select(attempt: ActionAttempt, states: tuple[str, ...]) -> TaskSelection:
     if "matching" in attempt.form:
         row_filter = parse_filter(attempt.form["matching"], GRAMMAR)
-        condition = to_condition(row_filter)
-        states = tuple(state for state in states if state in (named_states(row_filter) or states))
+        chosen = cache(partial(to_message_filter, row_filter))
+        results = read_each(lambda using: chosen(using).eligible_rows(states))
+        omissions = describe_omissions([*map(chosen, results.found)])
     else:
-        condition = Q(pk__in=posted_task_ids(attempt))
-    results = read_each(lambda using: eligible_rows(messages(using).filter(condition), states))
-    omissions = ""
+        ids = posted_task_ids(attempt)
+        results = read_each(lambda using: eligible_rows(messages(using).filter(pk__in=ids), states))
+        omissions = ""
     if results.errors:
         message = _("These databases cannot be read, so their tasks are left out: {aliases}.")
-        omissions = message.format(aliases=", ".join(results.errors))
-    return to_selection(
-        (row for rows in results.found.values() for row in rows), omissions=omissions
-    )
+        omissions += " " + message.format(aliases=", ".join(results.errors))
+    found = (row for rows in results.found.values() for row in rows)
+    return to_selection(found, omissions=omissions.strip())
 
 
 _PAGE = ActionPage(_target, _return_url)

@@ -7,35 +7,53 @@ from typing import Final
 from django.db.models import Q
 
 from coordination.celery_outbox.core.states import CeleryState
-from coordination.celery_outbox.operator.listing import in_states
+from coordination.celery_outbox.operator.labels import FILTER_LABELS
+from coordination.celery_outbox.operator.message_filter import MessageFilter
+from coordination.celery_outbox.operator.shown_states import in_states
+from coordination.celery_outbox.row_changes import messages
 
 from ..lists.conditions import name_matches
 from ..lists.filters import FilterGrammar, FilterTerm, RowFilter, TimeSource
 
-STATES: Final = tuple(map(str, CeleryState))
+STATES: Final = tuple(map(str, FILTER_LABELS))
+"""The states that the list shows, and those that are stored."""
 NAME_COLUMNS: Final = {"task": "task", "queue_name": "queue", "error": "error"}
-"""The column of each filter key that takes patterns."""
+"""The column of each filter key that takes patterns and suggests values."""
 GRAMMAR: Final = FilterGrammar(
-    keys=("state", "task", "queue_name", "error", "is", "window"),
+    keys=("state", "task", "id", "queue_name", "error", "is", "window"),
     choices={"state": STATES, "is": ("resent",)},
+    labels={"state": FILTER_LABELS},
+    aliases={"status": "state", "queue": "queue_name"},
     time=TimeSource(column="created_us"),
 )
 
 
-def to_condition(row_filter: RowFilter, *, only_time: bool = False) -> Q:
-    """Return the condition for the rows that match, or for those in the filter's time range."""
-    query = Q()
-    for term in row_filter.conditions:
-        if term.time or not only_time:
-            query &= ~_matches(term) if term.negated else _matches(term)
-    return query
+def to_message_filter(row_filter: RowFilter, using: str) -> MessageFilter:
+    """Translate a filter for one database, without any I/O."""
+    terms = row_filter.conditions
+    ids = [term.values for term in terms if term.key == "id" and not term.negated]
+    return MessageFilter(
+        rows=messages(using).filter(*(_condition(term) for term in terms if term.key != "text")),
+        window=row_filter.window,
+        period=Q(*(_condition(term) for term in terms if term.time)),
+        states=_named_states(row_filter),
+        task_ids=[task_id for values in ids for task_id in values],
+        wanted=row_filter.texts,
+        unwanted=[term.values[0] for term in terms if term.key == "text" and term.negated],
+    )
 
 
-def named_states(row_filter: RowFilter) -> list[str]:
-    """Return the states that the filter leaves, or none if it has no such term."""
+def _named_states(row_filter: RowFilter) -> list[str]:
+    """Return states that include every matching row, or none if the filter names no state."""
     terms = [term for term in row_filter.conditions if term.key == "state"]
-    left = [state for state in STATES if all((state in t.values) != t.negated for t in terms)]
-    return left if terms else []
+    wanted = [term.values for term in terms if not term.negated]
+    unwanted = {state for term in terms if term.negated for state in term.values}
+    candidates = min(wanted, key=len, default=STATES)
+    return [state for state in candidates if state not in unwanted] if terms else []
+
+
+def _condition(term: FilterTerm) -> Q:
+    return ~_matches(term) if term.negated else _matches(term)
 
 
 def _matches(term: FilterTerm) -> Q:
@@ -47,7 +65,6 @@ def _matches(term: FilterTerm) -> Q:
         return in_states(term.values)
     if term.key == "is":
         return (Q(losses__gt=0) | Q(crashes__gt=0)) & ~Q(state=CeleryState.LOST)
-    if term.key == "text":
-        text = term.values[0]
-        return Q(task_id__contains=text) | Q(task__icontains=text) | Q(error__icontains=text)
+    if term.key == "id":
+        return name_matches(term, "task_id")
     return name_matches(term, NAME_COLUMNS[term.key])

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from django.utils.translation import gettext_lazy as _
 
-from coordination.celery_outbox.operator.labels import STATE_LABELS
+from coordination.celery_outbox.operator.labels import FILTER_LABELS
+from coordination.celery_outbox.operator.shown_states import PENDING_STATES
 from coordination.celery_outbox.row_changes import messages
 
 from ..limits import COUNT_MAX
 from ..lists.export import time_value
 from ..lists.filters import FilterTerm, RowFilter
 from ..lists.quick_filters import Facet, Facets
+from ..lists.shared_rows import read_shared
 from ..lists.views import ListPage, PlainListItem
 from .filter_terms import GRAMMAR, NAME_COLUMNS
 from .rows import CeleryMessageRow, badge
@@ -22,17 +25,18 @@ _FACETS: Final = Facets(
     items=[
         Facet(
             key=state,
-            label=STATE_LABELS[state],
+            label=FILTER_LABELS[state],
             icon=badge(state)["icon"],
             term=FilterTerm(key="state", values=(state,)),
+            overlapping=state in PENDING_STATES,
         )
-        for state in ("saved", "sent", "running", "lost", "held", "retried", "failed", "succeeded")
+        for state in (*PENDING_STATES, "running", "lost", "held", "retried", "failed", "succeeded")
     ],
     count_max=COUNT_MAX,
 )
 _EXPORTED: Final = (
     *("id", "task_id", "task", "queue", "state", "error"),
-    *("retries", "sends", "starts", "database"),
+    *("retries", "sends", "starts", "database", "shown_state"),
 )
 
 
@@ -58,15 +62,28 @@ def list_page(*, is_export: bool) -> ListPage[Any, Any]:
         table=table,
         make_item=CeleryListItem,
         facets=_FACETS,
-        summarize=lambda _address: {"unreadable": sorted(table.unreadable)},
+        summarize=lambda address: _omissions(table, address.row_filter),
     )
+
+
+def _omissions(table: CeleryTable, row_filter: RowFilter) -> dict[str, Any]:
+    search = table.search(row_filter)
+    return {
+        "unreadable": sorted(table.unreadable),
+        "search_notices": search and search.notices(),
+        "search_older": "",
+    }
 
 
 def first_rows(
     row_filter: RowFilter, *, now_ms: int, limit: int
 ) -> tuple[tuple[CeleryMessageRow, ...], bool]:
     """Return the newest matching rows, and whether more follow. Raises QueryTimeoutError."""
-    return _table(is_export=False).newest_first().first(row_filter, now_ms=now_ms, limit=limit)
+    newest = _table(is_export=False).newest_first()
+    read = partial(newest.first, row_filter, now_ms=now_ms, limit=limit)
+    if any(term.key == "text" for term in row_filter.terms):  # a search may take seconds
+        return read_shared(("celery-tasks", str(row_filter), limit), read)
+    return read()
 
 
 def _table(*, is_export: bool) -> CeleryTable:

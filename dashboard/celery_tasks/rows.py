@@ -8,19 +8,29 @@ from urllib.parse import quote
 
 from coordination.celery_outbox.core.states import ENDED, CeleryState
 from coordination.celery_outbox.operator.explanations import explain
-from coordination.celery_outbox.operator.labels import STATE_LABELS
+from coordination.celery_outbox.operator.labels import FILTER_LABELS
+from coordination.celery_outbox.operator.shown_states import (
+    RETRYING,
+    SCHEDULED,
+    UNSTARTED,
+    WAITING,
+    shown_state,
+)
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.translatable import Text
 
 from ..package import reverse_page
 
 _LOOKS: Final[dict[str, tuple[str, str, bool]]] = {
+    WAITING: ("glass", "idle", False),
+    SCHEDULED: ("clock", "idle", False),
+    RETRYING: ("undo", "wait", False),
     CeleryState.SAVED: ("db", "idle", False),
     CeleryState.SENT: ("send", "idle", False),
     CeleryState.RUNNING: ("busy", "busy", False),
     CeleryState.LOST: ("warning", "bad", False),
     CeleryState.HELD: ("pause", "wait", False),
-    CeleryState.RETRIED: ("undo", "wait", False),
+    CeleryState.RETRIED: ("undo", "wait", True),
     CeleryState.FAILED: ("bad", "bad", False),
     CeleryState.SUCCEEDED: ("ok", "ok", True),
 }
@@ -31,7 +41,7 @@ _OTHER_ENDING: Final = ("ended", "idle", True)
 def badge(state: str) -> dict[str, Any]:
     """Return the template data of a state's badge."""
     icon, hue, muted = _LOOKS.get(state, _OTHER_ENDING)
-    return {"label": STATE_LABELS.get(state, state), "icon": icon, "hue": hue, "muted": muted}
+    return {"label": FILTER_LABELS.get(state, state), "icon": icon, "hue": hue, "muted": muted}
 
 
 def task_path(task_id: str) -> str:
@@ -49,6 +59,8 @@ class CeleryMessageRow:
     task: str
     queue: str
     state: str
+    shown_state: str
+    """The state, except that a saved or sent message is waiting, scheduled or retrying."""
     error: str
     reason: str
     worker: str
@@ -62,6 +74,11 @@ class CeleryMessageRow:
     sent_ms: int | None
     started_ms: int | None
     ended_ms: int | None
+    has_payload: bool = False
+    arguments: str | None = None
+    """The start of the masked arguments, if they are readable. Only the list reads them."""
+    error_line: str = ""
+    """The error's class and masked message. Only the list reads it."""
 
     @classmethod
     def of(cls, stored: CeleryMessage, database: str) -> Self:
@@ -73,6 +90,7 @@ class CeleryMessageRow:
             task=stored.task,
             queue=stored.queue,
             state=stored.state,
+            shown_state=shown_state(stored.state, retries=stored.retries, eta_us=stored.eta_us),
             error=stored.error,
             reason=stored.reason,
             worker=stored.worker,
@@ -114,12 +132,11 @@ class CeleryMessageRow:
 
     def to_json(self) -> dict[str, Any]:
         """Return the row for the live list. It has no version: each update replaces the last."""
-        is_waiting = self.state in (CeleryState.SAVED, CeleryState.SENT)
         return asdict(self) | {
             "v": 0,
             "created_ms": self.created_ms,
             "duration_ms": self.duration_ms,
-            "due_ms": self.eta_ms if is_waiting else None,
+            "due_ms": self.eta_ms if self.state in UNSTARTED else None,
         }
 
     @property
@@ -130,4 +147,4 @@ class CeleryMessageRow:
     @property
     def badge(self) -> dict[str, object]:
         """The template data of the state's badge."""
-        return badge(self.state)
+        return badge(self.shown_state)

@@ -10,20 +10,27 @@ from typing import Final, Self, TypeVar
 
 from django.db.models import QuerySet
 from django.db.models.functions import Coalesce
+from django.utils.translation import gettext as _
 
+from coordination.admin_base.task_search import TaskSearchResult
 from coordination.admin_base.windows import Coverage, RowWindow
+from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.operator import listing
 from coordination.celery_outbox.operator.databases import DatabaseResults, in_each
+from coordination.celery_outbox.operator.message_filter import MessageFilter, combined_search
+from coordination.celery_outbox.operator.row_texts import LARGE_COLUMNS, RowTexts, read_texts
+from coordination.celery_outbox.operator.shown_states import PENDING_STATES, UNSTARTED
 from coordination.celery_outbox.row_changes import messages
 from coordination.celery_outbox.tables import CeleryMessage
 
 from ..database import query_timeout
+from ..limits import COUNT_MAX
 from ..lists.conditions import time_at
-from ..lists.filters import RowFilter
+from ..lists.filters import FilterError, RowFilter
 from ..lists.pagination import ListQueries, seek
 from ..lists.sorting import SortOrder
 from ..lists.tables import SUGGESTED_VALUES, RecordTable
-from .filter_terms import NAME_COLUMNS, STATES, named_states, to_condition
+from .filter_terms import NAME_COLUMNS, to_message_filter
 from .rows import CeleryMessageRow
 
 T = TypeVar("T")
@@ -43,9 +50,23 @@ def read_each(call: Callable[[str], T]) -> DatabaseResults[T]:
 
 
 def count_by_state(_now_ms: int) -> dict[str, int]:
-    """Count the rows of each state in the databases that answer."""
-    total = sum(read_each(listing.count_by_state).found.values(), Counter[str]())
-    return {state: total[state] for state in STATES}
+    """Count the rows of each stored and shown state in the databases that answer.
+
+    A backlog may leave the count of a shown state unknown, which is then missing.
+    """
+    found = read_each(_count).found.values()
+    total = sum((counts for counts, _is_complete in found), Counter[str]())
+    is_complete = all(is_complete for _counts, is_complete in found)
+    known = [state for state in PENDING_STATES if is_complete or total[state] > COUNT_MAX]
+    return {str(state): total[state] for state in (*CeleryState, *known)}
+
+
+def _count(using: str) -> tuple[Counter[str], bool]:
+    stored = listing.count_by_state(using)
+    if not any(stored[state] for state in UNSTARTED):
+        return stored, True
+    pending, is_complete = listing.count_pending(using)
+    return stored + pending, is_complete
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +93,7 @@ class CeleryTable(RecordTable[CeleryMessageRow]):
     is_export: bool = False
     unreadable: set[str] = field(default_factory=set)
     """The databases whose rows are missing from what was read."""
-    _coverages: dict[tuple[str, RowFilter], Coverage] = field(default_factory=dict)
+    _filters: dict[tuple[str, RowFilter], MessageFilter] = field(default_factory=dict)
 
     def newest_first(self) -> ListQueries[CeleryMessageRow, CeleryCursor]:
         """Return the queries of the list."""
@@ -84,11 +105,18 @@ class CeleryTable(RecordTable[CeleryMessageRow]):
         )
 
     def coverage(self, row_filter: RowFilter, order: SortOrder | None, now_ms: int) -> Coverage:
-        covered = self._read_all(lambda using: [self._cover(using, row_filter)])
+        if self._follows_index(row_filter):
+            return Coverage()
+        covered = self._read_all(lambda using: [self._filter(using, row_filter).coverage])
         starts = [each.start for each in covered if each.is_partial]
         if not starts:
             return Coverage()
         return replace(Coverage(), window=row_filter.window, start=time_at(us=max(starts)))
+
+    def search(self, row_filter: RowFilter) -> TaskSearchResult | None:
+        """Return what the search for the filter's text has left out, if it has any text."""
+        read = (key for key in self._filters if key[0] not in self.unreadable)
+        return combined_search(self._filters[key] for key in read if key[1] == row_filter)
 
     def rows_by_id(self, ids: Sequence[str], now_ms: int) -> Sequence[CeleryMessageRow]:
         return self._read_all(lambda using: _rows(messages(using).filter(pk__in=ids)))
@@ -110,34 +138,42 @@ class CeleryTable(RecordTable[CeleryMessageRow]):
         limit: int,
     ) -> list[CeleryMessageRow]:
         def read(using: str) -> list[CeleryMessageRow]:
-            rows = messages(using).filter(to_condition(row_filter))
+            chosen = self._filter(using, row_filter)
+            rows = chosen.rows
             column = "created_us"
             if not self._follows_index(row_filter):
                 # The index of the order could lead through the whole table to a few matches.
                 rows = rows.alias(at_us=Coalesce(column, column))
-                rows, column = rows.filter(self._cover(using, row_filter).condition), "at_us"
+                rows, column = rows.filter(chosen.in_window()), "at_us"
             return _rows(seek(rows, (f"-{column}", "-id"), cursor, backwards=backwards), limit)
 
         found = self._read_all(read)
-        return sorted(found, key=lambda row: (row.created_us, row.id), reverse=not backwards)[
-            :limit
-        ]
+        found.sort(key=lambda row: (row.created_us, row.id), reverse=not backwards)
+        if not self.is_export:
+            return self._add_texts(found[:limit])
+        if (search := self.search(row_filter)) and search.cutoff:
+            raise FilterError(
+                _("There are too many tasks to search for an export. Add since:, state: or task:.")
+            )
+        return found[:limit]
+
+    def _add_texts(self, rows: Sequence[CeleryMessageRow]) -> list[CeleryMessageRow]:
+        def read(using: str) -> list[tuple[str, RowTexts]]:
+            ids = [row.id for row in rows if row.database == using]
+            return list(read_texts(ids, using=using).items())
+
+        texts = dict(self._read_all(read)) if rows else {}
+        return [_with_texts(row, texts.get(row.id)) for row in rows]
 
     def _follows_index(self, row_filter: RowFilter) -> bool:
         return all(term.time for term in row_filter.conditions)
 
-    def _cover(self, using: str, row_filter: RowFilter) -> Coverage:
-        if self._follows_index(row_filter):
-            return Coverage()
-        if (using, row_filter) not in self._coverages:
-            self._coverages[using, row_filter] = listing.cover(
-                using,
-                RowWindow(None) if self.is_export else row_filter.window,
-                period=to_condition(row_filter, only_time=True),
-                states=named_states(row_filter),
-                task_ids=row_filter.texts,
-            )
-        return self._coverages[using, row_filter]
+    def _filter(self, using: str, row_filter: RowFilter) -> MessageFilter:
+        """Return the filter's translation, which remembers its window and its search."""
+        if (using, row_filter) not in self._filters:
+            applied = row_filter.with_window(RowWindow(None)) if self.is_export else row_filter
+            self._filters[using, row_filter] = to_message_filter(applied, using)
+        return self._filters[using, row_filter]
 
     def _read_all(self, read: Callable[[str], Sequence[T]]) -> list[T]:
         results = read_each(read)
@@ -146,7 +182,15 @@ class CeleryTable(RecordTable[CeleryMessageRow]):
 
 
 def _rows(stored: QuerySet[CeleryMessage], limit: int | None = None) -> list[CeleryMessageRow]:
-    return [CeleryMessageRow.of(each, stored.db) for each in stored.defer("payload")[:limit]]
+    return [CeleryMessageRow.of(each, stored.db) for each in stored.defer(*LARGE_COLUMNS)[:limit]]
+
+
+def _with_texts(row: CeleryMessageRow, texts: RowTexts | None) -> CeleryMessageRow:
+    if texts is None:  # the row was pruned meanwhile
+        return replace(row, error_line=row.error)
+    return replace(
+        row, has_payload=texts.has_payload, arguments=texts.short_arguments, error_line=texts.error
+    )
 
 
 def _newest_values(column: str, using: str) -> list[str]:

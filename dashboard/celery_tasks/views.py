@@ -11,6 +11,7 @@ from coordination import conf
 from ..format.timestamps import now_ms
 from ..limits import BODY_CHARS
 from ..lists.filters import FilterError
+from ..lists.shared_rows import discard_shared_rows
 from ..package import reverse_page
 from ..task_results.details import format_value
 from ..web.page import render_page
@@ -27,6 +28,7 @@ from .summaries import summary_context
 @viewer_required
 def celery_task_list(request: HttpRequest) -> HttpResponse:
     """Render the list of messages."""
+    discard_shared_rows()
     return list_page(is_export="format" in request.GET).render(
         request,
         data={
@@ -36,6 +38,7 @@ def celery_task_list(request: HttpRequest) -> HttpResponse:
         denied=denied_actions(request),
         has_setting=bool(conf.current().celery_outbox),
         unreadable=(),
+        search_notices=(),
     )
 
 

@@ -3,28 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass
-from typing import Any, Final
+from typing import Any
 
 from django.db import DatabaseError
-from django.utils.translation import gettext_lazy as _
 
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.states import attempt_count, is_stopping, listed_tasks
-from coordination.runtime.clock import monotonic
 
 from ..database import QueryTimeoutError
-from ..limits import POLL_BACKOFF_FACTOR, POLL_PAUSE_MAX_S, SHARED_STATS_S, VIEWS
 from ..lists.filters import RowFilter
+from ..lists.shared_rows import FirstRows, read_shared
 from . import queries
 from .progress import ProgressBar, progress_bar
 from .result_list import filtered_database, newest_first, task_table
-from .rows import TaskResultRow
-
-FirstRows = tuple[tuple[TaskResultRow, ...], bool]
-
-_recent: Final[dict[tuple[str, int], tuple[float, FirstRows | None]]] = {}
-"""For each filter and limit, when to read again, and the last rows, or None after a failure."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,27 +66,9 @@ def live_task(result_id: str, _now_ms: int) -> LiveTask | None:
 
 
 def first_rows(row_filter: RowFilter, *, now_ms: int, limit: int) -> FirstRows:
-    """Return the newest matching tasks, and whether more follow. Raises QueryTimeoutError.
-
-    All viewers of a filter share one result. The slower its query is, the longer it is reused.
-    """
-    key = (str(row_filter), limit)
-    due_at, rows = _recent.get(key, (0.0, None))
-    started_at = monotonic()
-    if started_at >= due_at:
-        rows = _read(row_filter, now_ms, limit)
-        backoff_s = min((monotonic() - started_at) * POLL_BACKOFF_FACTOR, POLL_PAUSE_MAX_S)
-        if len(_recent) >= VIEWS:
-            _recent.clear()
-        _recent[key] = (started_at + max(SHARED_STATS_S, backoff_s), rows)
-    if rows is None:
-        raise QueryTimeoutError(_("The task results cannot be read"))
-    return rows
-
-
-def discard_shared_rows() -> None:
-    """Make the next update read again, so that it is not older than a page just rendered."""
-    _recent.clear()
+    """Return the newest matching tasks, and whether more follow. Raises QueryTimeoutError."""
+    key = ("task-results", str(row_filter), limit)
+    return read_shared(key, lambda: _read(row_filter, now_ms, limit))
 
 
 def count_by_state(_now_ms: int) -> dict[str, int]:

@@ -23,6 +23,7 @@ from ..format.links import message_url, queue_url
 from ..format.timestamps import epoch_ms, now_ms
 from ..limits import BODY_CHARS
 from ..lists.filters import FilterError
+from ..lists.shared_rows import discard_shared_rows
 from ..package import reverse_page
 from ..queues.detail_queries import message_rows
 from ..web.actions import disabled_reason
@@ -31,7 +32,7 @@ from ..web.permissions import viewer_required
 from .action_views import denied_actions
 from .details import TaskResultDetail, find_task_result
 from .groups import GROUP_BADGES, failed_parts, to_live, topic_key
-from .live import TaskPageStage, discard_shared_rows
+from .live import TaskPageStage
 from .result_list import list_page, listed_database
 from .rows import EXPIRED_BADGE, SKIPPED_BADGE, STOPPING_BADGE, badge
 from .schedules import read_schedules

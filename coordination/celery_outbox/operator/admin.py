@@ -6,15 +6,18 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from django.contrib import admin
+from django.contrib import messages as flash
+from django.contrib.admin.options import IncorrectLookupParameters
 from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
-from coordination.admin_base.columns import AdminColumns, encodable
+from coordination.admin_base.columns import AdminColumns, display_value, encodable
 from coordination.admin_base.task_admin import BulkTaskAdmin
 from coordination.celery_outbox.operator.explanations import explain
-from coordination.celery_outbox.operator.labels import STATE_LABELS
+from coordination.celery_outbox.operator.labels import FILTER_LABELS, STATE_LABELS
+from coordination.celery_outbox.operator.shown_states import in_states, shown_state
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.django_db.introspection import writable_aliases
 from coordination.kernel.timestamps import from_us
@@ -67,6 +70,27 @@ MESSAGE = AdminColumns(
 )
 
 
+def _listed_text(name: str) -> Callable[[Any], object]:
+    return lambda row: getattr(row.texts, name, None)
+
+
+# The columns that differ in the list. `CeleryChangeList` has read the `texts` of its rows.
+LISTED = AdminColumns(
+    {"state": _("State"), "error": _("Error")},
+    labels={"state": FILTER_LABELS},
+    readers={
+        "state": lambda row: shown_state(row.state, retries=row.retries, eta_us=row.eta_us),
+        "error": _listed_text("error"),
+    },
+)
+
+
+@admin.display(description=_("Arguments"))
+def arguments(row: Any) -> Text:
+    """Return the start of a listed row's masked arguments."""
+    return display_value(_listed_text("short_arguments")(row))
+
+
 def _in_each(
     call: Callable[[QuerySet[Any]], Any], aliases: list[str] | None = None
 ) -> dict[str, Any]:
@@ -85,13 +109,17 @@ class CeleryStateFilter(admin.SimpleListFilter):
     parameter_name = "state"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, Text]]:
-        return list(STATE_LABELS.items())
+        return list(FILTER_LABELS.items())
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        from coordination.celery_outbox.operator.listing import in_states  # not needed at start-up
-
-        state = self.value() or ""
-        return queryset.filter(in_states([state])) if state in STATE_LABELS else queryset
+        if not (state := self.value()):
+            return queryset
+        if state not in FILTER_LABELS:  # an action on all rows must not ignore it
+            message = _("“{value}” is not a valid {key}. Known: {known}.")
+            known = ", ".join(FILTER_LABELS)
+            flash.error(request, message.format(value=state[:40], key="state", known=known))
+            raise IncorrectLookupParameters(state)
+        return queryset.filter(in_states([state]))
 
 
 class CeleryDatabaseFilter(admin.SimpleListFilter):
@@ -121,12 +149,19 @@ def _has_rows(rows: QuerySet[Any]) -> bool:
 
 @admin.register(CeleryMessage)
 class CeleryTaskAdmin(BulkTaskAdmin):
-    list_display = MESSAGE.pick("task", "state", "queue", "sends", "starts", "error", "created_us")
+    list_display = (
+        *MESSAGE.pick("task", "task_id"),
+        *LISTED.pick("state"),
+        arguments,
+        *MESSAGE.pick("queue", "sends", "starts"),
+        *LISTED.pick("error"),
+        *MESSAGE.pick("created_us"),
+    )
     list_filter = (CeleryStateFilter, CeleryDatabaseFilter, *map(MESSAGE.filter, ("queue", "task")))
     window_column = "created_us"
     show_facets = admin.ShowFacets.NEVER
-    search_fields = ("task_id__exact", "task", "error")
-    search_help_text = _("Search by id, task name or error.")
+    search_fields = ("task_id",)
+    search_help_text = _("Search by id, task name, argument or error.")
     ordering = ("-created_us",)
     fieldsets = (
         MESSAGE.fieldset(None, "task_id", "task", "state", "reason", "error", "queue", "worker"),
@@ -146,13 +181,18 @@ class CeleryTaskAdmin(BulkTaskAdmin):
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         from coordination.celery_outbox.row_changes import messages  # not needed at start-up
 
-        return messages(_listed_database(request.GET.get("database"))).defer("payload")
+        return messages(_listed_database(request.GET.get("database"))).defer("payload", "failure")
 
     def get_object(self, request: HttpRequest, object_id: str, from_field: Any = None) -> Any:
         if not object_id.isprintable():
             return None
         found = _in_each(lambda rows: rows.filter(pk=object_id).first())
         return next(filter(None, found.values()), None)
+
+    def get_search_results(
+        self, request: HttpRequest, queryset: QuerySet[Any], search_term: str
+    ) -> tuple[QuerySet[Any], bool]:
+        return queryset, False  # `CeleryChangeList` searches
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> Any:
         from coordination.celery_outbox.operator.change_list import CeleryChangeList
@@ -162,10 +202,14 @@ class CeleryTaskAdmin(BulkTaskAdmin):
     def select(
         self, request: HttpRequest, queryset: QuerySet[Any], ids: list[str], states: Sequence[str]
     ) -> Any:
+        from coordination.celery_outbox.operator.change_list import requested_filter
         from coordination.celery_outbox.operator.listing import eligible_rows, to_selection
+        from coordination.celery_outbox.operator.message_filter import describe_omissions
 
         if request.POST.get("select_across") == "1":
-            return to_selection(eligible_rows(queryset, states))
+            chosen = requested_filter(request, queryset)
+            omissions = describe_omissions([chosen])
+            return to_selection(chosen.eligible_rows(states), omissions=omissions)
         keys = list(filter(str.isprintable, ids))
         found = _in_each(lambda rows: eligible_rows(rows.filter(pk__in=keys), states))
         return to_selection(row for rows in found.values() for row in rows)

@@ -1,24 +1,46 @@
 """The admin's list of Celery tasks, whose window also covers the latest rows of a state."""
 
+from dataclasses import replace
 from typing import Any
 
-from django.db.models import Q
+from django.contrib import messages
+from django.db.models import QuerySet
 from django.http import HttpRequest
 
-from coordination.admin_base.change_list import WindowedChangeList
+from coordination.admin_base.change_list import WindowedChangeList, requested_window
+from coordination.admin_base.task_search import admin_search_texts
 from coordination.admin_base.windows import Coverage
-from coordination.celery_outbox.operator import listing
-from coordination.celery_outbox.operator.labels import STATE_LABELS
+from coordination.celery_outbox.operator.message_filter import MessageFilter, combined_search
+from coordination.celery_outbox.operator.row_texts import read_texts
 
 
 class CeleryChangeList(WindowedChangeList):
-    """No index has the rows of one state in the order of their creation."""
+    """No index has the rows of one state in the order of their creation.
+
+    `get_queryset()` lacks the search.
+    """
+
+    def get_results(self, request: HttpRequest) -> None:
+        super().get_results(request)
+        rows = list(self.result_list)  # the query keeps these objects for the template
+        texts = read_texts([row.pk for row in rows], using=self.root_queryset.db)
+        for row in rows:
+            row.texts = texts.get(row.pk)
 
     def _cover(self, request: HttpRequest, exclude_parameters: Any = None) -> Coverage:
-        return listing.cover(
-            self.root_queryset.db,
-            self._window(request),
-            period=Q(),
-            states=[state for state in request.GET.getlist("state") if state in STATE_LABELS],
-            task_ids=self.query.split(),
-        )
+        chosen = requested_filter(request, self.queryset)
+        if request.method != "GET":  # an action searches for itself
+            return chosen.coverage
+        if search := combined_search([chosen]):
+            messages.warning(request, " ".join(search.notices()))
+        return replace(chosen.coverage, condition=chosen.in_window())
+
+
+def requested_filter(request: HttpRequest, rows: QuerySet[Any]) -> MessageFilter:
+    """Return the filter of the list's URL. `rows` has the lookups that Django applies itself."""
+    return MessageFilter(
+        rows=rows,
+        window=requested_window(request),
+        states=[state] if (state := request.GET.get("state")) else [],
+        wanted=admin_search_texts(request.GET.get("q", "")),
+    )

@@ -5,6 +5,7 @@ from typing import Final
 from django.utils.translation import pgettext_lazy
 
 from coordination.celery_outbox.core.states import CeleryState
+from coordination.celery_outbox.operator.shown_states import RETRYING, SCHEDULED, WAITING
 from coordination.translatable import Text
 
 STATE_LABELS: Final[dict[str, Text]] = {
@@ -22,3 +23,10 @@ STATE_LABELS: Final[dict[str, Text]] = {
     CeleryState.DISCARDED: pgettext_lazy("task status", "Discarded"),
     CeleryState.HANDED_OVER: pgettext_lazy("task status", "Handed over"),
 }
+FILTER_LABELS: Final[dict[str, Text]] = {
+    WAITING: pgettext_lazy("task status", "Waiting"),
+    SCHEDULED: pgettext_lazy("task status", "Scheduled"),
+    RETRYING: pgettext_lazy("task status", "Retrying"),
+    **STATE_LABELS,
+}
+"""The states that the lists show, and the stored ones, which their filters accept too."""

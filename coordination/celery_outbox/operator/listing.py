@@ -8,14 +8,21 @@ from typing import Any
 from django.db import connections
 from django.db.models import BooleanField, Q, QuerySet
 from django.db.models.expressions import RawSQL
-from django.db.models.functions import Coalesce
-from django.db.models.lookups import In
 
+from coordination.admin_base import windows
 from coordination.admin_base.task_actions import TASKS_MAX, TaskSelection
 from coordination.admin_base.windows import Coverage, RowWindow, up_to_cap
-from coordination.celery_outbox.core.states import AWAITING_OPERATOR, CeleryState
-from coordination.celery_outbox.operator.labels import STATE_LABELS
+from coordination.celery_outbox.core.states import REPAIRABLE, UNFINISHED, CeleryState
+from coordination.celery_outbox.operator.labels import FILTER_LABELS
 from coordination.celery_outbox.operator.samples import by_due
+from coordination.celery_outbox.operator.shown_states import (
+    PENDING_STATES,
+    RETRYING,
+    UNSTARTED,
+    WAITING,
+    shown_state,
+    stored_states,
+)
 from coordination.celery_outbox.row_changes import messages
 from coordination.celery_outbox.row_sql import TABLE
 
@@ -26,14 +33,18 @@ def cover(
     """Return the rows that a filter searches.
 
     These are the newest of the period, the latest of each state, and those with one of the ids.
+    Without `states`, it takes those that have arguments, on which an action may run.
     """
     rows = messages(using)
     newest = window.cover(rows.filter(period), "created_us")
     if not newest.is_partial:
         return newest
-    parts = [by_due(using, CeleryState(state)).reverse() for state in states or AWAITING_OPERATOR]
+    stored = sorted(stored_states(states)) or (*REPAIRABLE, *UNFINISHED)
+    parts = [by_due(using, CeleryState(state)).reverse() for state in stored]
     if states and not any(window.cover(part, "due_us").is_partial for part in parts):
         return Coverage(condition=_among(parts, limit=window.rows))
+    if WAITING in states or RETRYING in states:  # scheduled rows are due later, and would hide them
+        parts += (by_due(using, state) for state in UNSTARTED)
     parts.append(rows.filter(period).order_by("-created_us"))
     if task_ids:
         parts.append(rows.filter(task_id__in=task_ids).order_by("task_id"))
@@ -54,14 +65,6 @@ def _among(parts: Sequence[QuerySet[Any]], *, limit: int | None) -> Q:
     return Q(RawSQL(f"{TABLE}.id {test}", params, BooleanField()))  # noqa: S611
 
 
-def in_states(states: Collection[str]) -> Q:
-    """Return a condition on the state that leaves the choice of an index to `cover`.
-
-    The database would read a whole backlog if its statistics are from before that backlog.
-    """
-    return Q(In(Coalesce("state", "state"), list(states)))
-
-
 def count_by_state(using: str) -> Counter[str]:
     """Count the rows of each state to just above `COUNT_MAX`, in one statement."""
     selects, params = [], list[Any]()
@@ -74,12 +77,30 @@ def count_by_state(using: str) -> Counter[str]:
         return Counter(dict(zip(map(str, CeleryState), cursor.fetchone(), strict=True)))
 
 
+def count_pending(using: str) -> tuple[Counter[str], bool]:
+    """Count the saved and sent rows by their shown state. Also return whether all were counted.
+
+    No index tells these states apart, so this reads the rows that are due first: enough for one
+    of the counts to pass `COUNT_MAX`.
+    """
+    limit = len(PENDING_STATES) * windows.COUNT_MAX + 1
+    counts = Counter[str]()
+    is_complete = True
+    for state in UNSTARTED:
+        rows = list(by_due(using, state).values_list("retries", "eta_us")[:limit])
+        counts.update(shown_state(state, retries=retries, eta_us=eta) for retries, eta in rows)
+        is_complete &= len(rows) < limit
+    return counts, is_complete
+
+
 def eligible_rows(rows: QuerySet[Any], states: Sequence[str]) -> list[tuple[str, str, str]]:
-    """Return the id, name and state of the oldest rows in these states, for `to_selection`."""
+    """Return the id, name and shown state of the oldest rows in these states."""
     found: list[tuple[str, str, str]] = []
     for state in states:
-        oldest = rows.filter(state=state).order_by("due_us").values_list("pk", "task", "state")
-        found += oldest[: TASKS_MAX + 1 - len(found)]
+        oldest = rows.filter(state=state).order_by("due_us")
+        columns = oldest.values_list("pk", "task", "retries", "eta_us")
+        for key, task, retries, eta_us in columns[: TASKS_MAX + 1 - len(found)]:
+            found.append((key, task, shown_state(state, retries=retries, eta_us=eta_us)))
     return found
 
 
@@ -89,7 +110,7 @@ def to_selection(found: Iterable[tuple[str, str, str]], *, omissions: str = "") 
     counts = Counter((task, state) for _id, task, state in rows[:TASKS_MAX]).most_common()
     return TaskSelection(
         ids=[row[0] for row in rows[:TASKS_MAX]],
-        groups=[(task, STATE_LABELS[state], count) for (task, state), count in counts],
+        groups=[(task, FILTER_LABELS[state], count) for (task, state), count in counts],
         has_more=len(rows) > TASKS_MAX,
         omissions=omissions,
     )

@@ -8,13 +8,13 @@ from functools import cached_property
 from typing import Any
 
 from django.db.models import Q, QuerySet
-from django.utils.translation import gettext
 
 from coordination.admin_base.task_actions import TASKS_MAX, TaskSelection
+from coordination.admin_base.task_search import TaskSearchResult
 from coordination.admin_base.windows import Coverage, RowWindow
 from coordination.django_tasks.operator import selection
 from coordination.django_tasks.operator.scopes import TaskScope
-from coordination.django_tasks.operator.search import TaskSearchResult, search_tasks
+from coordination.django_tasks.operator.search import search_tasks
 from coordination.django_tasks.operator.states import listed_tasks
 
 
@@ -68,11 +68,4 @@ class TaskFilter:
     def _omissions(self) -> str:
         if self.search is None:
             return ""
-        notices = self.search.notices()
-        if self.coverage.is_partial:
-            notices.append(
-                gettext(
-                    "Older tasks were not searched. To include them, let the list cover more rows."
-                )
-            )
-        return " ".join(notices)
+        return " ".join(self.search.omissions(self.coverage))

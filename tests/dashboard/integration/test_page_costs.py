@@ -22,7 +22,7 @@ from dashboard.event_log.changes import read_digest
 from dashboard.feed import snapshots
 from dashboard.format.timestamps import now_ms
 from dashboard.history.charts import CHARTS
-from dashboard.task_results import live
+from dashboard.lists.shared_rows import discard_shared_rows
 from tests.support.dashboard.aging import NAME, add_copies, create_site
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
@@ -131,7 +131,7 @@ def open_page(client, address):
 def measure(action):
     """Return the result of `action`, and the rows that it read from each table and index."""
     CHARTS.clear()
-    live.discard_shared_rows()
+    discard_shared_rows()
     with connection.cursor() as cursor:
         before = dict(cursor.execute(ROWS_READ).fetchall())
         result = action()

@@ -10,7 +10,7 @@ import { html } from "../ui.js";
 // Sort the newest message first, as the server does.
 const before = (a, b) => b.created_us - a.created_us || (a.id < b.id ? 1 : -1);
 const derive = (row) => ({ url: taskUrl(row.task_id) });
-const widgets = { state: ({ row }) => html`<${TaskState} state=${row.state} />` };
+const widgets = { state: ({ row }) => html`<${TaskState} state=${row.shown_state} />` };
 
 liveList({ idOf: (row) => row.id, before, derive, widgets });
 setUpTaskButtons("selected", () => ({ ids: selection.ids.peek().join(" ") }));

@@ -1,0 +1,68 @@
+"""Reads the masked arguments and error of rows, for lists and searches.
+
+A payload may have megabytes, so the database leaves out every value above a size.
+"""
+
+from collections.abc import Collection
+from typing import Any, Final, NamedTuple
+
+from django.db.models import Case, QuerySet, When
+from django.db.models.functions import Coalesce, Length
+from django.db.models.lookups import LessThanOrEqual
+
+from coordination.celery_outbox.operator.arguments import masked_line
+from coordination.celery_outbox.operator.failures import error_line_of
+from coordination.celery_outbox.tables import CeleryMessage
+
+VALUE_BYTES_MAX: Final = 64_000
+SHORT_CHARS: Final = 200
+LARGE_COLUMNS: Final = ("payload", "failure")
+
+
+class RowTexts(NamedTuple):
+    """What the lists show and search of a row's large columns."""
+
+    has_payload: bool
+    arguments: str | None
+    """None if they are not stored, not readable or too long."""
+    error: str
+    size: int
+    """The bytes that were read."""
+
+    @property
+    def short_arguments(self) -> str | None:
+        """The start of the arguments."""
+        if self.arguments is None or len(self.arguments) <= SHORT_CHARS:
+            return self.arguments
+        return f"{self.arguments[:SHORT_CHARS]}…"
+
+
+def stored_size() -> Any:
+    """Return the expression for the bytes in a row's large columns."""
+    return Coalesce(Length("payload"), 0) + Coalesce(Length("failure"), 0)
+
+
+def read_texts(ids: Collection[str], *, using: str) -> dict[str, RowTexts]:
+    """Return the texts of those of these rows that still exist."""
+    rows: QuerySet[Any] = CeleryMessage.objects.using(using).filter(pk__in=ids)
+    rows = rows.defer(*LARGE_COLUMNS).annotate(
+        payload_size=Length("payload"),
+        small_payload=_if_small("payload"),
+        small_failure=_if_small("failure"),
+    )
+    return {row.pk: _to_texts(row) for row in rows}
+
+
+def _if_small(column: str) -> Case:
+    return Case(When(LessThanOrEqual(Length(column), VALUE_BYTES_MAX), then=column))
+
+
+def _to_texts(row: Any) -> RowTexts:
+    row.payload = row.small_payload
+    row.failure = row.small_failure
+    return RowTexts(
+        has_payload=row.payload_size is not None,
+        arguments=masked_line(row),
+        error=error_line_of(row),
+        size=len(row.payload or b"") + len(row.failure or b""),
+    )

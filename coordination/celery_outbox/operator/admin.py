@@ -16,6 +16,7 @@ from coordination import conf
 from coordination.admin_base.columns import AdminColumns, display_value, encodable
 from coordination.admin_base.task_admin import BulkTaskAdmin
 from coordination.celery_outbox.operator.explanations import explain
+from coordination.celery_outbox.operator.failures import read_traceback
 from coordination.celery_outbox.operator.labels import FILTER_LABELS, STATE_LABELS
 from coordination.celery_outbox.operator.shown_states import in_states, shown_state
 from coordination.celery_outbox.tables import CeleryMessage
@@ -37,7 +38,7 @@ def _argument(name: str) -> Callable[[Any], object]:
     return read
 
 
-# The names `args` and `kwargs` select how a value is masked.
+# The names `args`, `kwargs` and `traceback` select how a value is masked.
 MESSAGE = AdminColumns(
     {
         "task_id": _("Id"),
@@ -48,6 +49,7 @@ MESSAGE = AdminColumns(
         "sends": _("Sends"),
         "starts": _("Starts"),
         "error": _("Error"),
+        "traceback": _("traceback"),
         "reason": _("Reason"),
         "worker": _("Worker"),
         "args": _("Positional arguments"),
@@ -60,6 +62,7 @@ MESSAGE = AdminColumns(
     },
     labels={"state": STATE_LABELS},
     readers={
+        "traceback": lambda row: read_traceback(row) or "",
         "reason": lambda row: str(explain(row) or ""),
         **{name: _argument(name) for name in ("args", "kwargs")},
         **{
@@ -165,7 +168,7 @@ class CeleryTaskAdmin(BulkTaskAdmin):
     ordering = ("-created_us",)
     fieldsets = (
         MESSAGE.fieldset(None, "task_id", "task", "state", "reason", "error", "queue", "worker"),
-        MESSAGE.fieldset(None, "retries", "sends", "starts", "args", "kwargs"),
+        MESSAGE.fieldset(None, "retries", "sends", "starts", "args", "kwargs", "traceback"),
         MESSAGE.fieldset(_("Times"), "created_us", "eta_us", "sent_us", "started_us", "ended_us"),
     )
     actions_module = "coordination.celery_outbox.operator.actions"

@@ -6,7 +6,7 @@ import pytest
 from django.db.models import F
 
 from coordination import conf
-from coordination.celery_outbox import payloads, queue_workers, row_sql
+from coordination.celery_outbox import payloads, queue_workers, row_sql, stored_failures
 from coordination.celery_outbox.core.loss_rules import LEASE_US
 from coordination.celery_outbox.core.states import UNFINISHED, CeleryState
 from coordination.celery_outbox.operator.databases import now_us
@@ -29,9 +29,9 @@ def store_messages(state, count=1, *, ago_s=0, using="default", call=((), {}), *
     """Insert rows that got their state `ago_s` ago, and return them. `call` has the arguments."""
     now = now_us(using)
     serializer = columns.pop("serializer", "json")
-    message = EncodedMessage.encode(
-        [*call, {}], {"serializer": serializer, "headers": {"kwargsrepr": repr(call[1])}}
-    )
+    headers = {"kwargsrepr": repr(call[1]), **columns.pop("headers", {})}
+    message = EncodedMessage.encode([*call, {}], {"serializer": serializer, "headers": headers})
+    failure = columns.pop("failure", None)
     is_sent = state != "saved"
     has_started = state in _STARTED
     defaults = {
@@ -53,6 +53,7 @@ def store_messages(state, count=1, *, ago_s=0, using="default", call=((), {}), *
         CeleryMessage(
             id=id_,
             payload=payloads.to_payload(message, id_),
+            failure=failure and stored_failures.to_column(failure, id_),
             **{"task_id": secrets.token_hex(8), **defaults, **columns},
         )
         for id_ in ids

@@ -29,7 +29,7 @@ class CeleryChangeList(WindowedChangeList):
 
     def _cover(self, request: HttpRequest, exclude_parameters: Any = None) -> Coverage:
         chosen = requested_filter(request, self.queryset)
-        if request.method != "GET":  # an action searches for itself
+        if request.method == "POST":  # an action searches for itself
             return chosen.coverage
         if search := combined_search([chosen]):
             messages.warning(request, " ".join(search.notices()))

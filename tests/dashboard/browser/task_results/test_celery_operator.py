@@ -51,14 +51,15 @@ def test_a_lost_task_appears_and_is_sent_again(web, open_tab):
         columns = {"task_id": "order-7", "retries": 1, "error": "WorkerLostError"}
         (lost,) = in_thread(store_messages, "lost", call=call, **columns)
         row = page.locator(f'[data-id="{lost.pk}"]')
-        expect(row).to_contain_text("WorkerLostError")
+        for shown in ("order-7", "WorkerLostError", "4711, password="):
+            expect(row).to_contain_text(shown)
         expect(page.locator("#facets").get_by_role("link", name="Lost")).to_contain_text("1")
         looks.take(page, "celery-tasks")
         row.get_by_role("link").click()
         looks.take(page, "celery-task")
         page.get_by_role("button", name="Send again").click()
         confirm(page, "Send 1 task again")
-        expect(page.locator("h1")).to_contain_text("Saved")
+        expect(page.locator("h1")).to_contain_text("Retrying")
         in_thread(CeleryMessage.objects.filter(pk=lost.pk).update, state="running")
         expect(page.locator("h1")).to_contain_text("Running")
         expect(page.get_by_role("button", name="Discard")).to_have_count(0)

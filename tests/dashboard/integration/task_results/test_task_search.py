@@ -6,11 +6,12 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from coordination.django_tasks import cancel
+from coordination.django_tasks.errors import TaskExpired, path_of
 from coordination.django_tasks.operator import search
 from coordination.django_tasks.operator.states import listed_tasks
-from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.tables import SKIPPED, TaskRow
 from dashboard.task_results import queries
-from tests.support.dashboard.task_results import every_status, scheduled, task_operator
+from tests.support.dashboard.task_results import every_status, scheduled, store_tasks, task_operator
 from tests.support.dashboard.users import signed_in
 from tests.support.databases import ALIASES
 from tests.support.django_tasks.task_queues import backend, database, either, name
@@ -119,3 +120,26 @@ def test_polling_page_sees_a_change_without_an_observer(client, database, name):
     until(lambda: polled() == ["scheduled"])
     cancel(task_id)
     until(lambda: polled() == ["cancelled"])
+
+
+def test_the_status_filter_accepts_every_badge(client, either):
+    def store(state, **columns):
+        return set(store_tasks(state, 1, using=either.database, **columns))
+
+    plain = {state: store(state) for state in ("running", "cancelled", "successful")}
+    error = {"exception_class_path": path_of(TaskExpired), "traceback": ""}
+    special = {
+        "stopping": store("running", stop_request="{}"),
+        "expired": store("cancelled", errors=[error]),
+        "skipped": store("successful"),
+    }
+    skipped = TaskRow.objects.using(either.database).get(pk__in=special["skipped"])
+    skipped.call[SKIPPED] = True
+    skipped.save()
+
+    for badge, ids in special.items():
+        assert listed(client, f"state:{badge}") == ids
+    assert listed(client, "-status:stopping,expired,skipped") == set().union(*plain.values())
+    assert listed(client, "status:expired,running") == (
+        special["expired"] | special["stopping"] | plain["running"]
+    )

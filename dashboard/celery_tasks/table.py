@@ -10,6 +10,7 @@ from typing import Final, Self, TypeVar
 
 from django.db.models import QuerySet
 from django.db.models.functions import Coalesce
+from django.utils.text import Truncator
 from django.utils.translation import gettext as _
 
 from coordination.admin_base.task_search import TaskSearchResult
@@ -35,6 +36,7 @@ from .rows import CeleryMessageRow
 
 T = TypeVar("T")
 
+_ARGUMENT_CHARS: Final = 200
 _SCANNED_ROWS: Final = 2_000
 _TIME_DIGITS_MAX: Final = 18
 
@@ -188,9 +190,8 @@ def _rows(stored: QuerySet[CeleryMessage], limit: int | None = None) -> list[Cel
 def _with_texts(row: CeleryMessageRow, texts: RowTexts | None) -> CeleryMessageRow:
     if texts is None:  # the row was pruned meanwhile
         return replace(row, error_line=row.error)
-    return replace(
-        row, has_payload=texts.has_payload, arguments=texts.short_arguments, error_line=texts.error
-    )
+    arguments = texts.arguments and Truncator(texts.arguments).chars(_ARGUMENT_CHARS)
+    return replace(row, has_payload=texts.has_payload, arguments=arguments, error_line=texts.error)
 
 
 def _newest_values(column: str, using: str) -> list[str]:

@@ -5,12 +5,11 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from django.db.models import Q
-from django.db.models.lookups import IsNull
 
 from coordination.django_tasks.operator.scopes import ALL_STATES, TaskScope
 from coordination.django_tasks.operator.states import EXPIRED_LABEL, READY_STATES, STOPPING_LABEL
 from coordination.django_tasks.operator.task_filter import TaskFilter
-from coordination.django_tasks.tables import SKIPPED, call_text
+from coordination.django_tasks.tables import SKIPPED
 from coordination.translatable import Text
 
 from ..lists.conditions import any_of, name_matches, time_at
@@ -30,7 +29,7 @@ class SpecialBadge(NamedTuple):
 SPECIAL_BADGES: Final = {
     "stopping": SpecialBadge(STOPPING_LABEL, "running", Q(stop_request__isnull=False)),
     "expired": SpecialBadge(EXPIRED_LABEL, "cancelled", Q(has_expired=True)),
-    "skipped": SpecialBadge(SKIPPED_LABEL, "successful", Q(IsNull(call_text(SKIPPED), False))),
+    "skipped": SpecialBadge(SKIPPED_LABEL, "successful", Q(call__has_key=SKIPPED)),
 }
 
 

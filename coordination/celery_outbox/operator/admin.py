@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 from django.contrib import admin
 from django.contrib import messages as flash
 from django.contrib.admin.options import IncorrectLookupParameters
 from django.db.models import QuerySet
 from django.http import HttpRequest
+from django.utils.text import Truncator
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
@@ -23,6 +24,8 @@ from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.django_db.introspection import writable_aliases
 from coordination.kernel.timestamps import from_us
 from coordination.translatable import Text
+
+_ARGUMENT_CHARS: Final = 60
 
 
 def _time(column: str) -> Callable[[Any], object]:
@@ -91,7 +94,7 @@ LISTED = AdminColumns(
 @admin.display(description=_("Arguments"))
 def arguments(row: Any) -> Text:
     """Return the start of a listed row's masked arguments."""
-    return display_value(_listed_text("short_arguments")(row))
+    return display_value(Truncator(_listed_text("arguments")(row) or "").chars(_ARGUMENT_CHARS))
 
 
 def _in_each(
@@ -156,7 +159,7 @@ class CeleryTaskAdmin(BulkTaskAdmin):
         *MESSAGE.pick("task", "task_id"),
         *LISTED.pick("state"),
         arguments,
-        *MESSAGE.pick("queue", "sends", "starts"),
+        *MESSAGE.pick("queue"),
         *LISTED.pick("error"),
         *MESSAGE.pick("created_us"),
     )

@@ -15,7 +15,6 @@ from coordination.celery_outbox.operator.failures import error_line_of
 from coordination.celery_outbox.tables import CeleryMessage
 
 VALUE_BYTES_MAX: Final = 64_000
-SHORT_CHARS: Final = 200
 LARGE_COLUMNS: Final = ("payload", "failure")
 
 
@@ -28,13 +27,6 @@ class RowTexts(NamedTuple):
     error: str
     size: int
     """The bytes that were read."""
-
-    @property
-    def short_arguments(self) -> str | None:
-        """The start of the arguments."""
-        if self.arguments is None or len(self.arguments) <= SHORT_CHARS:
-            return self.arguments
-        return f"{self.arguments[:SHORT_CHARS]}…"
 
 
 def stored_size() -> Any:

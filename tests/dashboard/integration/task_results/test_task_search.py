@@ -133,12 +133,11 @@ def test_the_status_filter_accepts_every_badge(client, either):
         "expired": store("cancelled", errors=[error]),
         "skipped": store("successful"),
     }
-    skipped = TaskRow.objects.using(either.database).get(pk__in=special["skipped"])
-    skipped.call[SKIPPED] = True
-    skipped.save()
+    skipped = TaskRow.objects.using(either.database).filter(pk__in=special["skipped"])
+    skipped.update(call=skipped.get().call | {SKIPPED: True})
 
     for badge, ids in special.items():
-        assert listed(client, f"state:{badge}") == ids
+        assert listed(client, f"state:{badge}") == ids, badge
     assert listed(client, "-status:stopping,expired,skipped") == set().union(*plain.values())
     assert listed(client, "status:expired,running") == (
         special["expired"] | special["stopping"] | plain["running"]

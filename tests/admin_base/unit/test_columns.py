@@ -17,5 +17,5 @@ def test_every_column_names_a_field():
         if page.opts.model_name == "taskrow":  # these are parts of its JSON fields
             fields |= {"args", "kwargs", "run_after", "result", "traceback", "groups"}
         if page.opts.model_name == "celerymessage":  # and these of its payload
-            fields |= {"args", "kwargs"}
+            fields |= {"args", "kwargs", "arguments", "traceback"}
         assert {column.__name__ for column in columns} <= fields

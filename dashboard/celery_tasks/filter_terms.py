@@ -8,7 +8,7 @@ from django.db.models import Q
 
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.operator.labels import FILTER_LABELS
-from coordination.celery_outbox.operator.message_filter import MessageFilter
+from coordination.celery_outbox.operator.message_filter import CeleryFilter
 from coordination.celery_outbox.operator.shown_states import in_states
 from coordination.celery_outbox.row_changes import messages
 
@@ -28,11 +28,11 @@ GRAMMAR: Final = FilterGrammar(
 )
 
 
-def to_message_filter(row_filter: RowFilter, using: str) -> MessageFilter:
+def to_message_filter(row_filter: RowFilter, using: str) -> CeleryFilter:
     """Translate a filter for one database, without any I/O."""
     terms = row_filter.conditions
     ids = [term.values for term in terms if term.key == "id" and not term.negated]
-    return MessageFilter(
+    return CeleryFilter(
         rows=messages(using).filter(*(_condition(term) for term in terms if term.key != "text")),
         window=row_filter.window,
         period=Q(*(_condition(term) for term in terms if term.time)),

@@ -18,7 +18,7 @@ from coordination.admin_base.windows import Coverage, RowWindow
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.operator import listing
 from coordination.celery_outbox.operator.databases import DatabaseResults, in_each
-from coordination.celery_outbox.operator.message_filter import MessageFilter, combined_search
+from coordination.celery_outbox.operator.message_filter import CeleryFilter, combined_search
 from coordination.celery_outbox.operator.row_texts import LARGE_COLUMNS, RowTexts, read_texts
 from coordination.celery_outbox.operator.shown_states import PENDING_STATES, UNSTARTED
 from coordination.celery_outbox.row_changes import messages
@@ -95,7 +95,7 @@ class CeleryTable(RecordTable[CeleryMessageRow]):
     is_export: bool = False
     unreadable: set[str] = field(default_factory=set)
     """The databases whose rows are missing from what was read."""
-    _filters: dict[tuple[str, RowFilter], MessageFilter] = field(default_factory=dict)
+    _filters: dict[tuple[str, RowFilter], CeleryFilter] = field(default_factory=dict)
 
     def newest_first(self) -> ListQueries[CeleryMessageRow, CeleryCursor]:
         """Return the queries of the list."""
@@ -170,7 +170,7 @@ class CeleryTable(RecordTable[CeleryMessageRow]):
     def _follows_index(self, row_filter: RowFilter) -> bool:
         return all(term.time for term in row_filter.conditions)
 
-    def _filter(self, using: str, row_filter: RowFilter) -> MessageFilter:
+    def _filter(self, using: str, row_filter: RowFilter) -> CeleryFilter:
         """Return the filter's translation, which remembers its window and its search."""
         if (using, row_filter) not in self._filters:
             applied = row_filter.with_window(RowWindow(None)) if self.is_export else row_filter

@@ -76,7 +76,7 @@ MESSAGE = AdminColumns(
 )
 
 
-def _listed_text(name: str) -> Callable[[Any], object]:
+def _listed_text(name: str) -> Callable[[Any], str | None]:
     return lambda row: getattr(row.texts, name, None)
 
 
@@ -92,7 +92,7 @@ LISTED = AdminColumns(
 
 
 @admin.display(description=_("Arguments"))
-def arguments(row: Any) -> Text:
+def arguments(row: Any) -> Any:
     """Return the start of a listed row's masked arguments."""
     return display_value(Truncator(_listed_text("arguments")(row) or "").chars(_ARGUMENT_CHARS))
 

@@ -10,7 +10,7 @@ from django.http import HttpRequest
 from coordination.admin_base.change_list import WindowedChangeList, requested_window
 from coordination.admin_base.task_search import admin_search_texts
 from coordination.admin_base.windows import Coverage
-from coordination.celery_outbox.operator.message_filter import MessageFilter, combined_search
+from coordination.celery_outbox.operator.message_filter import CeleryFilter, combined_search
 from coordination.celery_outbox.operator.row_texts import read_texts
 
 
@@ -36,9 +36,9 @@ class CeleryChangeList(WindowedChangeList):
         return replace(chosen.coverage, condition=chosen.in_window())
 
 
-def requested_filter(request: HttpRequest, rows: QuerySet[Any]) -> MessageFilter:
+def requested_filter(request: HttpRequest, rows: QuerySet[Any]) -> CeleryFilter:
     """Return the filter of the list's URL. `rows` has the lookups that Django applies itself."""
-    return MessageFilter(
+    return CeleryFilter(
         rows=rows,
         window=requested_window(request),
         states=[state] if (state := request.GET.get("state")) else [],

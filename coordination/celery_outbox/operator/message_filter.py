@@ -30,7 +30,7 @@ _HAS_TEXTS: Final = Q(payload__isnull=False) | Q(failure__isnull=False)
 
 
 @dataclass(frozen=True, kw_only=True)
-class MessageFilter:
+class CeleryFilter:
     """The filter of one request. It finds its window and runs its search only once."""
 
     rows: QuerySet[CeleryMessage]
@@ -83,7 +83,7 @@ class MessageFilter:
         return condition
 
 
-def combined_search(filters: Iterable[MessageFilter]) -> TaskSearchResult | None:
+def combined_search(filters: Iterable[CeleryFilter]) -> TaskSearchResult | None:
     """Return what the searches of several databases have left out, or None without a search."""
     results = [each.search for each in filters if each.search is not None]
     if not results:
@@ -94,7 +94,7 @@ def combined_search(filters: Iterable[MessageFilter]) -> TaskSearchResult | None
     )
 
 
-def describe_omissions(filters: Collection[MessageFilter]) -> str:
+def describe_omissions(filters: Collection[CeleryFilter]) -> str:
     """Return what an action's dialog says about the tasks that were not searched."""
     if (search := combined_search(filters)) is None:
         return ""

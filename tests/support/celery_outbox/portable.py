@@ -142,13 +142,13 @@ def resend():
 def search():
     from coordination.admin_base.windows import RowWindow
     from coordination.celery_outbox.operator.listing import count_pending
-    from coordination.celery_outbox.operator.message_filter import MessageFilter
+    from coordination.celery_outbox.operator.message_filter import CeleryFilter
     from coordination.celery_outbox.operator.shown_states import in_states
 
     for name in ("order-0", "order-1", "order-2", "order-3" * 20_000):
         plain.apply_async([name], task_id=f"id-{name[6]}")
     rows = messages().filter(in_states(["waiting"]))
-    chosen = MessageFilter(rows=rows, window=RowWindow(3), wanted=["ORDER"], unwanted=["id-2"])
+    chosen = CeleryFilter(rows=rows, window=RowWindow(3), wanted=["ORDER"], unwanted=["id-2"])
     assert [row.task_id for row in rows.filter(chosen.in_window())] == ["id-1"]
     assert chosen.search.unreadable == 1
     assert count_pending("default") == ({"waiting": 4}, True)

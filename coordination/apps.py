@@ -110,6 +110,7 @@ def _adopt_for_outbox(app: Any) -> None:
 
 
 def _connect_celery_signals(_app: object = None) -> None:
+    from coordination.beats import celery_hooks as beat_hooks  # noqa: F401
     from coordination.celery_outbox import celery_hooks  # noqa: F401
     from coordination.workers import celery_integration  # noqa: F401
 

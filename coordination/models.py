@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING
 
 from coordination.alerts.tables import AlertDelivery
 from coordination.audit.tables import AuditEntry, AuditHead
+from coordination.beats.tables import CeleryBeat
 from coordination.caches.observe.records import CacheBucket, CacheRecord
 from coordination.caches.stores.tables import CacheDeadLetter, CacheRemoval, CacheWatermark
 from coordination.celery_outbox.tables import (
@@ -100,6 +101,7 @@ __all__ = [
     "CacheRecord",
     "CacheRemoval",
     "CacheWatermark",
+    "CeleryBeat",
     "CeleryBroker",
     "CeleryMessage",
     "CeleryPurge",

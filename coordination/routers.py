@@ -12,7 +12,8 @@ from coordination.kernel.settings.values import DATABASE
 
 LABEL = "coordination"
 _LIKE_OUTBOX = frozenset(
-    {"celerymessage", "celeryworker", "celerybroker", "celerypurge", "taskgroup", "taskpart"}
+    {"celerymessage", "celeryworker", "celerybroker", "celerypurge", "celerybeat"}
+    | {"taskgroup", "taskpart"}
 )
 _WITH_PROJECT_ROWS = _LIKE_OUTBOX | frozenset(
     {"outboxmessage", "inboxrecord", "cacheremoval", "cachewatermark", "cachedeadletter"}

@@ -30,6 +30,7 @@ from .web import assets, favicon, languages, request_log
 from .web.login import DashboardLoginView, DashboardLogoutView
 from .web.rendering import render_outage
 from .web.requirements import with_requirements_page
+from .workers import beats
 from .workers import views as worker_views
 
 app_name = PACKAGE
@@ -42,6 +43,8 @@ _DATABASE_ROUTES = [
     path("feed.json", polling.poll, name="poll"),
     path("commit-summary/", commit_views.commit_summary, name="commit-summary"),
     path("workers/", worker_views.workers, name="workers"),
+    path("workers/beats/", beats.beat_list, name="beats"),
+    path("workers/beats/dismiss", beats.dismiss, name="beat-dismiss"),
     path("waits/", wait_graph_views.wait_graph, name="waits"),
     path(
         "verdicts/",

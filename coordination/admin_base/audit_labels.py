@@ -37,6 +37,7 @@ ACTION_LABELS: Final[dict[str, Text]] = {
     Action.RUN_SCHEDULE: _("Run periodic task"),
     Action.PAUSE_SCHEDULE: _("Pause schedule"),
     Action.RESUME_SCHEDULE: _("Resume schedule"),
+    Action.DISMISS_BEAT: _("Dismiss beat"),
     Action.RETRY_TRANSACTION: _("Retry transaction"),
     Action.RETRY_ALL_TRANSACTIONS: _("Retry all transactions"),
     Action.RESOLVE_TRANSACTION: _("Resolve transaction"),

@@ -34,6 +34,7 @@ class Action(StrEnum):
     RUN_SCHEDULE = "run_schedule"
     PAUSE_SCHEDULE = "pause_schedule"
     RESUME_SCHEDULE = "resume_schedule"
+    DISMISS_BEAT = "dismiss_beat"
 
     RETRY_TRANSACTION = "retry_transaction"
     RETRY_ALL_TRANSACTIONS = "retry_all_transactions"

@@ -134,7 +134,7 @@ PERMISSIONS: Final = (
         "pause_schedule",
         "taskrow",
         "Can pause and resume a schedule",
-        actions=(Action.PAUSE_SCHEDULE, Action.RESUME_SCHEDULE),
+        actions=(Action.PAUSE_SCHEDULE, Action.RESUME_SCHEDULE, Action.DISMISS_BEAT),
     ),
     NamedPermission(
         "invalidate_cache",

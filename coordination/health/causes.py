@@ -111,6 +111,8 @@ class Cause(StrEnum):
     """Unfinished tasks are not sent again. The subject is the Celery queue."""
     CELERY_TASK_FAILING = "celery_task_failing"
     """A task of CELERY_OUTBOX keeps failing, for some inputs or all. The subject is its name."""
+    CELERY_BEAT_STOPPED = "celery_beat_stopped"
+    """No Celery beat advances a schedule. The subject is the id that `concord beats` lists."""
     SCHEDULE_OVERDUE = "schedule_overdue"
     """A periodic task's run was not enqueued. The subject is the schedule's key."""
     SCHEDULE_FAILED = "schedule_failed"
@@ -179,6 +181,7 @@ DELAY_CAUSES: Final = TRANSACTION_CAUSES | {
     Cause.CONSUMER_MISSING,
     Cause.QUEUE_FAILING,
     Cause.BACKLOG,
+    Cause.CELERY_BEAT_STOPPED,
     Cause.SCHEDULE_OVERDUE,
     Cause.CACHE_UNFLUSHED,
 }

@@ -119,6 +119,13 @@ def _fails_with_outage(server: Problem, work: Problem) -> bool:
     return work.params.get("error") in _OUTAGE_EXCEPTIONS.get(server.cause, ())
 
 
+def _holds_up_beat(server: Problem, beat: Problem) -> bool:
+    """Return whether the outage keeps a beat from reporting, or its scheduler from advancing."""
+    if server.key == (Cause.DATABASE_UNREACHABLE, beat.params.get("beat_database")):
+        return True
+    return bool(beat.params.get("is_stuck")) and server.cause is not Cause.CACHE_UNREACHABLE
+
+
 def _server_explains(server: Problem, symptom: Problem) -> bool:
     if symptom.cause in SERVER_CAUSES:
         address = server.params["address"]
@@ -130,6 +137,8 @@ def _server_explains(server: Problem, symptom: Problem) -> bool:
             (Cause.DATABASE_UNREACHABLE, symptom.subject),
             (Cause.STORE_UNREACHABLE, symptom.params["store"]),
         )
+    if symptom.cause is Cause.CELERY_BEAT_STOPPED:
+        return _holds_up_beat(server, symptom)
     if _fails_with_outage(server, symptom):
         return True
     if symptom.cause in QUEUE_CAUSES:

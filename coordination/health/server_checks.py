@@ -24,6 +24,7 @@ from coordination.health.causes import KEY_CHECK_ID, Cause
 from coordination.health.facts import ServerUse
 from coordination.health.probes import database_pings, store_pings
 from coordination.health.probes.attempt_inspection import AttemptInspection
+from coordination.health.probes.beat_inspection import BeatInspection
 from coordination.health.probes.block_databases import BlockDatabases
 from coordination.health.probes.broker_check import BrokerConnection, WaitingTaskInspection
 from coordination.health.probes.celery_inspection import CeleryInspection
@@ -72,6 +73,7 @@ def configured_checks() -> list[ServerCheck]:
     checks.append(ServerCheck(None, inspection=CommitInspection(databases)))
     of_databases = [each for each in inspections if isinstance(each, DatabaseInspection)]
     checks.append(ServerCheck(None, inspection=CeleryInspection(of_databases)))
+    checks.append(ServerCheck(None, inspection=BeatInspection()))
     if len(settings.atomic_databases) > 1:
         checks.append(ServerCheck(None, inspection=SharedCommitInspection(databases)))
     if application.has_broker():

@@ -32,7 +32,7 @@ INTERVENTION_GRAMMAR: Final = FilterGrammar(
     choices={
         "type": (
             *("transaction", "lock", "counter", "queue", "cache", "worker", "violation"),
-            *("acceptor", "task", "celery_task", "schedule", "store"),
+            *("acceptor", "task", "celery_task", "schedule", "beat", "store"),
         ),
         "result": tuple(_RESULTS),
         "via": tuple(ENTRY_POINT_LABELS),

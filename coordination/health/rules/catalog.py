@@ -9,6 +9,7 @@ from coordination.health.rules import (
     abandoned_problems,
     abort_problems,
     attempt_problems,
+    beat_problems,
     cache_problems,
     celery_problems,
     database_problems,
@@ -52,6 +53,7 @@ RULE_SETS: Final = (
     queue_problems.RULES,
     attempt_problems.RULES,
     celery_problems.RULES,
+    beat_problems.RULES,
     schedule_problems.RULES,
     vacuum_problems.RULES,
 )

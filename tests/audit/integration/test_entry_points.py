@@ -82,6 +82,7 @@ ALLOWED = {
     "run_schedule": {"run_schedule", OPERATOR},
     "pause_schedule": {"pause_schedule", OPERATOR},
     "resume_schedule": {"pause_schedule", OPERATOR},
+    "dismiss_beat": {"pause_schedule", OPERATOR},
     "view_payload": {"view_payload"},
 }
 LEGACY = [
@@ -139,6 +140,7 @@ ROUTES = {
     "schedule-run": "run_schedule",
     "schedule-pause": "pause_schedule",
     "schedule-resume": "resume_schedule",
+    "beat-dismiss": "dismiss_beat",
     "reveal": "view_payload",
 }
 POSTS_WITHOUT_EFFECT = {

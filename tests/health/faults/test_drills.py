@@ -33,6 +33,8 @@ SOAKED = {
     "celery": """celery.some_inputs_failing celery.brief_outage_beside_a_bad_input
         celery.all_failing celery.without_worker celery.lost_with_its_worker
         celery.held_after_a_purge""",
+    "beats": """beat.killed_beside_another beat.embedded_and_shut_down beat.stuck_in_a_tick
+        beat.frozen_with_database_scheduler beat.redeployed_and_asleep beat.one_of_two_shared""",
     "interference": "commit.heuristic commit.blocked_sessions",
     "peer": "commit.silent_peer",
 }
@@ -68,6 +70,10 @@ def site_settings(drills, databases, node):
         settings["CELERY_BROKER_URL"] = os.environ["REDIS_URL"]
         settings["CELERY_TASK_DEFAULT_QUEUE"] = node
         settings["COORDINATION"]["CELERY_OUTBOX"] = "celery." in drills
+    if "beat." in drills:
+        settings["INSTALLED_APPS"].append("django_celery_beat")
+        settings["CELERY_BROKER_URL"] = os.environ["REDIS_URL"]
+        settings["CELERY_TASK_DEFAULT_QUEUE"] = node
     if "node_without_worker" in drills:
         settings["COORDINATION"]["PARTICIPANTS"] = [("depot.*", f"{node}depot"), ("drill.*", node)]
     if "listed_database" in drills:
@@ -120,6 +126,8 @@ def test_health_names_each_fault_and_returns_to_ok(drills, tmp_path):
         project = UserProject(tmp_path, f"globals().update({settings!r})", files)
         project.environment["DJANGO_SETTINGS_MODULE"] = "orders.settings"
         project.environment.pop("CELERY_BROKER_URL", None)
+        if "beat." in drills:
+            project.manage("migrate", "django_celery_beat")
         run = stack.enter_context(project.run())
         stack.callback(run.stop)
 

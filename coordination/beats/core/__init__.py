@@ -1,0 +1,1 @@
+"""The decisions about Celery beats. Nothing here does I/O."""

@@ -1,0 +1,132 @@
+"""Reports from a beat's process whether its scheduler advances.
+
+The scheduler's thread only notes the time of its ticks. Another thread does all I/O, so that no
+outage of the database can delay a periodic task.
+"""
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import wraps
+from typing import Any, Final
+
+from coordination import conf, runtime
+from coordination.beats import repository
+from coordination.beats.core import succession
+from coordination.beats.core.records import REPORT_MS, BeatSchedule
+from coordination.beats.repository import BeatReport
+from coordination.connections.database_errors import DATABASE_ERRORS
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+_SETTINGS_ONLY: Final = frozenset({"celery", "coordination"})
+"""The packages whose schedulers have no entries besides `beat_schedule`."""
+
+
+class BeatReporter:
+    """Watches the ticks of one scheduler, and keeps its record up to date."""
+
+    def __init__(self, scheduler: Any) -> None:
+        """Wrap the scheduler's `tick()`. Does no I/O."""
+        self._schedule = _read_schedule(scheduler)
+        self._id = self._schedule.beat_id(conf.current().node)
+        self._scheduler = scheduler
+        self._tick_due_at = clock.monotonic()
+        self._first_tick = threading.Event()
+        self._has_reported = False
+        self._needs_predecessor = False
+        self._is_failing = False
+        scheduler.tick = self._watched(scheduler.tick)
+
+    def _watched(self, tick: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(tick)
+        def watched_tick(*args: Any, **kwargs: Any) -> Any:
+            sleep_s = tick(*args, **kwargs)
+            # Concord's schedulers survive an error by ticking on without sending anything.
+            if not getattr(self._scheduler, "sending_is_paused", False):
+                self._tick_due_at = clock.monotonic() + max(0.0, float(sleep_s or 0))
+                if not self._first_tick.is_set():
+                    self._first_tick.set()
+            return sleep_s
+
+        return watched_tick
+
+    def start(self) -> None:
+        """Report in the background for as long as the calling thread lives."""
+        ticking = threading.current_thread()
+
+        def keep_reporting() -> None:
+            self._first_tick.wait(REPORT_MS / 1000)
+            while ticking.is_alive():
+                self.report()
+                time.sleep(REPORT_MS / 1000)
+
+        runtime.start_thread(keep_reporting, "concord-beat-reporter", joined=False)
+
+    def report(self) -> None:
+        """Write one report. Logs the first of a series of errors, and raises none."""
+        try:
+            self._write()
+        except Exception as error:
+            if not self._is_failing:
+                logger.warning(
+                    "Health cannot see this beat until this error clears: %s",
+                    error,
+                    exc_info=not isinstance(error, DATABASE_ERRORS),
+                )
+            self._is_failing = True
+        else:
+            self._is_failing = False
+
+    def _write(self) -> None:
+        report = BeatReport(
+            id=self._id,
+            scheduler=f"{type(self._scheduler).__module__}.{type(self._scheduler).__name__}",
+            up_ms=max(0, clock.time_ms() - conf.STARTED_MS),
+            late_ms=max(0, round((clock.monotonic() - self._tick_due_at) * 1000)),
+            has_ticked=self._first_tick.is_set(),
+        )
+        is_advancing = report.has_ticked and report.late_ms < REPORT_MS
+        # A stuck beat that was dismissed or replaced stays so until it advances again.
+        if not repository.renew(report) and (is_advancing or not self._has_reported):
+            is_new = repository.insert(report, self._schedule)
+            self._needs_predecessor = is_new and not self._has_reported
+        self._has_reported = True
+        if is_advancing:
+            self._delete_replaced()
+
+    def _delete_replaced(self) -> None:
+        beats = {beat.id: beat for beat in repository.read_beats()}
+        own = beats.pop(self._id, None)
+        if own is None:
+            return
+        if self._needs_predecessor and (old := succession.find_predecessor(own, [*beats.values()])):
+            repository.set_predecessor(own.id, predecessor=old.id)
+            own = replace(own, predecessor=old.id)
+        self._needs_predecessor = False
+        for other in beats.values():
+            if succession.is_replaced(other, by=own):
+                repository.delete(other.id, idle_ms=other.advanced_ago_ms)
+
+
+def _read_schedule(scheduler: Any) -> BeatSchedule:
+    # Not `scheduler.schedule`, which may query a server, and changes with each edit in the admin.
+    entries = scheduler.app.conf.beat_schedule or {}
+    packages = [
+        cls.__module__.partition(".")[0]
+        for cls in reversed(type(scheduler).__mro__)
+        if hasattr(cls, "tick")
+    ]
+    return BeatSchedule(
+        app=str(scheduler.app.main or ""),
+        entries={str(name): _task_of(entry) for name, entry in entries.items()},
+        source=next((package for package in packages if package not in _SETTINGS_ONLY), ""),
+    )
+
+
+def _task_of(entry: Any) -> str:
+    task = entry.get("task") if isinstance(entry, Mapping) else getattr(entry, "task", None)
+    return str(task or "")

@@ -1,0 +1,59 @@
+"""Shows the Celery beats that health watches, and lets an operator dismiss a stopped one."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from django.contrib import messages
+from django.http import HttpRequest, HttpResponse
+from django.utils.translation import gettext as _
+from django.views.decorators.http import require_safe
+
+from coordination.admin_base.operator_actions import ActionAttempt, ActionResult, operator_action
+from coordination.audit.actions import Action
+from coordination.beats.operations import dismiss_beat
+from coordination.beats.repository import read_beats
+
+from ..format.timestamps import now_ms
+from ..package import reverse_page
+from ..web.actions import ActionPage, disabled_reason, named
+from ..web.page import render_page
+from ..web.permissions import viewer_required
+
+ENTRIES_MAX: Final = 20
+
+
+@require_safe
+@viewer_required
+def beat_list(request: HttpRequest) -> HttpResponse:
+    """Render the beats, the stopped ones first."""
+    beats = sorted(read_beats(), key=lambda beat: not beat.is_stopped)
+    rows = [
+        {
+            "beat": beat,
+            "active_ms": now_ms() - beat.advanced_ago_ms,
+            "entries": list(beat.schedule.entries.items())[:ENTRIES_MAX],
+            "more": max(0, len(beat.schedule.entries) - ENTRIES_MAX),
+        }
+        for beat in beats
+    ]
+    return render_page(
+        request,
+        "beats.html",
+        title=_("Celery beats"),
+        current="workers",
+        crumbs=[(_("Workers"), reverse_page("workers"))],
+        data={},
+        rows=rows,
+        disabled_reason=disabled_reason(request, Action.DISMISS_BEAT),
+    )
+
+
+@ActionPage(named("beat"), lambda _attempt: reverse_page("beats")).view
+@operator_action(Action.DISMISS_BEAT, lambda _attempt: None)
+def dismiss(attempt: ActionAttempt, _expected: None) -> ActionResult:
+    """Dismiss a beat, unless it has come back since the page was opened."""
+    if dismiss_beat(attempt.name, **attempt.audit):
+        return ActionResult(_("Dismissed the beat."))
+    text = _("Nothing was dismissed, because the beat is running or was dismissed already.")
+    return ActionResult(text, level=messages.ERROR)

@@ -22,7 +22,7 @@ UPDATE concord_celery_beat SET scheduler = %(scheduler)s, process = %(process)s,
         THEN {greatest}(advanced_us, {now} - %(late_us)s) ELSE advanced_us END
 WHERE id = %(id)s AND {unflushed}"""
 _LINK: Final = "UPDATE concord_celery_beat SET predecessor = %(predecessor)s WHERE id = %(id)s"
-_READ: Final = """
+_READ: Final = """/* concord health */
 SELECT id, schedule, scheduler, process, predecessor,
     {now} - started_us, {now} - advanced_us, {now} - reported_us
 FROM concord_celery_beat WHERE node = %(node)s ORDER BY started_us, id"""

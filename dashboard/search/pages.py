@@ -30,6 +30,7 @@ _PAGES: Final[tuple[tuple[str, Text, str, Text], ...]] = (
     ("schedule", _("Schedule"), "clock", _("cron, periodic tasks")),
     ("celery-tasks", _("Celery tasks"), "send", _("outbox, lost tasks, held tasks")),
     ("celery-summary", _("Celery summary"), "chart", _("failing tasks, slow tasks")),
+    ("beats", _("Celery beats"), "clock", _("cron, periodic tasks")),
     ("caches", _("Caches"), "cache", ""),
     ("rings", _("Rings"), "ring", _("consistent hashing, membership")),
     ("verdicts", _("Verdicts"), "verdict", _("guarantees, violations")),

@@ -46,7 +46,7 @@ def _describe(_beat_id: str, params: Params) -> ProblemDescription:
         _effect(params),
         fix,
         concord_command("beats"),
-        link=PageLink(_("View beats"), "beats"),
+        link=PageLink(_("View beats"), "workers", "beats/"),
     )
 
 

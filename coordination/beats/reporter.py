@@ -46,7 +46,7 @@ class BeatReporter:
         def watched_tick(*args: Any, **kwargs: Any) -> Any:
             sleep_s = tick(*args, **kwargs)
             # Concord's schedulers survive an error by ticking on without sending anything.
-            if not getattr(self._scheduler, "sending_is_paused", False):
+            if not getattr(self._scheduler, "_is_paused", False):
                 self._tick_due_at = clock.monotonic() + max(0.0, float(sleep_s or 0))
                 if not self._first_tick.is_set():
                     self._first_tick.set()

@@ -58,8 +58,7 @@ class SharedScheduler(Scheduler):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         """Create the scheduler. The tasks' last run times are not read until the first `tick`."""
         self._last_runs: dict[str, Any] = {}  # each task's last run, as read from the store
-        self.sending_is_paused = False
-        """Whether the last tick has failed. Health reports a beat that stays paused."""
+        self._is_paused = False
         super().__init__(*args, **kwargs)
         # The system check sees neither a subclass nor `celery beat --scheduler`.
         if not kwargs.get("lazy") and (problem := celery_compat.daylight_saving_problem(self.app)):
@@ -84,16 +83,16 @@ class SharedScheduler(Scheduler):
             delay = super().tick(*args, **kwargs)
         except Exception as error:
             self._last_runs.clear()
-            if not self.sending_is_paused:
+            if not self._is_paused:
                 expected = isinstance(error, (*self.outage_errors, *self.away))
                 logger.warning(
                     "Periodic tasks are paused until this error clears: %s",
                     error,
                     exc_info=not expected,
                 )
-            self.sending_is_paused = True
+            self._is_paused = True
             return RETRY_S
-        self.sending_is_paused = False
+        self._is_paused = False
         return delay
 
     def apply_entry(self, entry: ScheduleEntry, producer: Any = None) -> None:

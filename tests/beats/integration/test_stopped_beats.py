@@ -1,5 +1,6 @@
 """Health names a beat that has stopped, until it is back or dismissed."""
 
+import os
 import socket
 import sys
 from dataclasses import replace
@@ -18,10 +19,12 @@ from coordination.runtime import clock
 from coordination.workers.beat import SharedScheduler
 from tests.support.audit_log import outcomes
 from tests.support.beat_records import SteppedBeat, age_records
+from tests.support.connections.mariadb import DRIVER, mariadb
 from tests.support.databases import ALIASES
 from tests.support.health import all_processes_running
 from tests.support.supervisor.projects import UserProject, in_background
 
+__all__ = ["mariadb"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 REASON = ("--reason", "It is gone for good.")
@@ -184,12 +187,20 @@ def test_a_beat_keeps_sending_while_its_database_is_silent(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_plain_beat_reports_on_sqlite(tmp_path):
-    project = UserProject(tmp_path, files={"orders/celery.py": EAGER_APP})
+@pytest.mark.parametrize("vendor", ["sqlite", "mysql"])
+def test_a_plain_beat_reports_on_other_databases(vendor, tmp_path, request):
+    settings = ""
+    if vendor == "mysql":
+        database = request.getfixturevalue("mariadb").create_database()
+        settings = f"{DRIVER}DATABASES = {{'default': {database!r}}}\n"
+        stores = {"redis": {"BACKEND": "redis", "LOCATION": os.environ["REDIS_URL"]}}
+        settings += f"COORDINATION['STORES'] = {stores!r}"
+    project = UserProject(tmp_path, settings, {"orders/celery.py": EAGER_APP})
     project.manage("migrate")
     with run_beat(project) as beat:
         beat.wait_for("Sending due task", count=20)
         listed = project.manage("concord", "beats").stdout
 
     assert "running" in listed
+    assert "Health cannot" not in beat.output
     assert "celery.beat.PersistentScheduler" in listed

@@ -14,7 +14,7 @@ LABEL = "coordination"
 _LIKE_OUTBOX = frozenset(
     {
         *("celerymessage", "celeryworker", "celerybroker", "celerypurge", "celeryrollup"),
-        *("taskgroup", "taskpart"),
+        *("celerybeat", "taskgroup", "taskpart"),
     }
 )
 _WITH_PROJECT_ROWS = _LIKE_OUTBOX | frozenset(

@@ -113,6 +113,8 @@ class Cause(StrEnum):
     """A task of CELERY_OUTBOX keeps failing, for some inputs or all. The subject is its name."""
     CELERY_TASKS_FAILED = "celery_tasks_failed"
     """Tasks have failed for good. It is always a notice. The subject is the Celery queue."""
+    CELERY_BEAT_STOPPED = "celery_beat_stopped"
+    """No Celery beat advances a schedule. The subject is the id that `concord beats` lists."""
     SCHEDULE_OVERDUE = "schedule_overdue"
     """A periodic task's run was not enqueued. The subject is the schedule's key."""
     SCHEDULE_FAILED = "schedule_failed"
@@ -182,6 +184,7 @@ DELAY_CAUSES: Final = TRANSACTION_CAUSES | {
     Cause.CONSUMER_MISSING,
     Cause.QUEUE_FAILING,
     Cause.BACKLOG,
+    Cause.CELERY_BEAT_STOPPED,
     Cause.SCHEDULE_OVERDUE,
     Cause.CACHE_UNFLUSHED,
 }

@@ -247,6 +247,25 @@ def after_cancelling_requests(consumer: Any, callback: Callable[[], None]) -> No
             setattr(consumer, name, _followed_by(getattr(consumer, name), callback))
 
 
+def notice_starts_of_dead_processes(consumer: Any) -> None:
+    """Keep the prefork pool from repeating a task whose process has started it, and then died.
+
+    While the pool replaces one process, it can find another dead. It would give that one's job to
+    the next process, without having read whether the job was accepted.
+    """
+    pool = getattr(consumer.pool, "_pool", None)
+    if pool is None or not hasattr(pool, "_fileno_to_inq"):
+        return
+    original = pool.on_job_process_down
+
+    def on_job_process_down(job: Any, pid: int) -> None:
+        if not job._accepted and job._write_to and not job._write_to._is_alive():
+            pool.process_flush_queues(job._write_to)
+        original(job, pid)
+
+    pool.on_job_process_down = on_job_process_down
+
+
 def outlast_redis_with_unacked(consumer: Any) -> None:
     """Keep a worker from exiting if Redis dies while it has unacknowledged messages.
 

@@ -71,6 +71,7 @@ class WorkerOutbox:
             )
             celery_patches.after_cancelling_requests(consumer, self.gate.cancel_once_tasks)
             celery_patches.outlast_redis_with_unacked(consumer)  # which `@once` can have
+            celery_patches.notice_starts_of_dead_processes(consumer)  # or one claim could run twice
             # The worker takes no message before it knows whether it can record that.
             self.recorder_of(conf.current().transactions.using).has_tried.wait(FIRST_CONTACT_S)
         self.gate.open()

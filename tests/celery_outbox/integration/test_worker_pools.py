@@ -39,6 +39,24 @@ def test_autoscaled_pool_grows_for_waiting_tasks(site):
     fill(site, "scaled", "scaled", 3)
 
 
+@overlapping
+def test_child_that_dies_before_the_pool_has_seen_its_start_is_not_repeated(site):
+    worker = site.worker("unseen").ready()
+    site.send("idle", "unseen warm-up", "unseen")
+    assert site.settled("unseen") == {"succeeded": 1}
+    (child,) = worker.children()
+    child.send_signal(signal.SIGSTOP)
+    site.send("plain", "unseen", "unseen", crashes=1)
+    options = f"destination=[{worker.hostname!r}], reply=True, timeout=60"
+
+    site.wait(
+        lambda: site.call(f"app.control.broadcast('miss_a_start', {options})")[0][worker.hostname]
+    )
+
+    assert site.settled("unseen") == {"succeeded": 1, "lost": 1}
+    assert site.starts("unseen") == 1
+
+
 @pytest.mark.parametrize("fate", ["ends", "dies"])
 @overlapping
 def test_tasks_that_run_during_a_reconnect_free_their_processes(site, fate):

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from celery import Celery, signals
 from celery.exceptions import Reject
+from celery.worker.control import control_command
 from django.conf import settings
 from django.db import connection, transaction
 from kombu import Exchange, Queue
@@ -211,6 +212,18 @@ def locking(key):
 @app.task(name="headers", bind=True)
 def headers(self):
     return self.request.headers or {}
+
+
+@control_command()
+def miss_a_start(state):
+    """Wake the stopped child, and notice its death as the pool does while it replaces another."""
+    pool = state.consumer.pool._pool
+    jobs = [job for job in pool._cache.values() if job._write_to]
+    for job in jobs:
+        os.kill(job._write_to.pid, signal.SIGCONT)
+        until(lambda: not job._write_to._is_alive())  # noqa: B023
+        pool.on_job_process_down(job, job._write_to.pid)
+    return len(jobs)
 
 
 @signals.worker_ready.connect

@@ -11,4 +11,4 @@ def _on_beat_init(sender: Any, **_: Any) -> None:
     from coordination.beats import reporter, repository
 
     if repository.is_supported():
-        reporter.BeatReporter(sender.scheduler).start()
+        reporter.watch(sender.scheduler)

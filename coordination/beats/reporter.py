@@ -18,12 +18,26 @@ from coordination.beats.core import succession
 from coordination.beats.core.records import REPORT_MS, BeatSchedule
 from coordination.beats.repository import BeatReport
 from coordination.connections.database_errors import DATABASE_ERRORS
+from coordination.connections.django_db.introspection import defers_write_lock
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
 _SETTINGS_ONLY: Final = frozenset({"celery", "coordination"})
 """The packages whose schedulers have no entries besides `beat_schedule`."""
+
+
+def watch(scheduler: Any) -> None:
+    """Begin to report, unless that would make the site's own transactions fail."""
+    using = conf.current().transactions.using
+    if defers_write_lock(using):
+        logger.warning(
+            "Health cannot see this beat, because its reports could lock the SQLite database. "
+            "Add 'transaction_mode': 'IMMEDIATE' to DATABASES[%r]['OPTIONS'].",
+            using,
+        )
+    else:
+        BeatReporter(scheduler).start()
 
 
 class BeatReporter:

@@ -8,6 +8,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from coordination.checks.registration import TAG, with_settings
 from coordination.connections.backend_settings import task_entries
+from coordination.connections.django_db.introspection import defers_write_lock
 from coordination.django_tasks.schedule.declarations import PeriodicTask, periodic_tasks
 from coordination.kernel.settings.values import DATABASE, Settings
 from coordination.queues.app_modules import CONSUMER_MODULES, TASK_MODULES
@@ -93,7 +94,7 @@ def check_sqlite_transaction_mode(settings: Settings) -> Iterator[CheckMessage]:
     """Warn (W162) if workers write to a SQLite database whose transactions cannot wait for them."""
     aliases = {DEFAULT_DB_ALIAS, *settings.atomic_databases}
     aliases |= {store.using for store in settings.stores.values() if store.backend == DATABASE}
-    deferred = [alias for alias in connections if alias in aliases and _defers_write_lock(alias)]
+    deferred = [alias for alias in connections if alias in aliases and defers_write_lock(alias)]
     if not deferred or not _has_workers():
         return
     for alias in deferred:
@@ -103,12 +104,6 @@ def check_sqlite_transaction_mode(settings: Settings) -> Iterator[CheckMessage]:
             hint=f"Add 'transaction_mode': 'IMMEDIATE' to DATABASES[{alias!r}]['OPTIONS'].",
             id="concord.W162",
         )
-
-
-def _defers_write_lock(alias: str) -> bool:
-    connection = connections[alias]
-    mode = connection.settings_dict["OPTIONS"].get("transaction_mode") or "DEFERRED"
-    return connection.vendor == "sqlite" and str(mode).upper() == "DEFERRED"
 
 
 def _has_workers() -> bool:

@@ -47,3 +47,10 @@ def _find_table(connection: Any, table: str) -> bool:
         # The introspection of django-tenants lists only the current tenant's schema.
         cursor.execute("SELECT to_regclass(%s) IS NOT NULL", [table])
         return bool(cursor.fetchone()[0])
+
+
+def defers_write_lock(alias: str) -> bool:
+    """Return whether another writer makes a transaction fail that reads and then writes. No I/O."""
+    connection = connections[alias]
+    mode = connection.settings_dict["OPTIONS"].get("transaction_mode") or "DEFERRED"
+    return connection.vendor == "sqlite" and str(mode).upper() == "DEFERRED"

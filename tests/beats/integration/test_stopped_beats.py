@@ -187,9 +187,20 @@ def test_a_beat_keeps_sending_while_its_database_is_silent(tmp_path):
 
 
 @pytest.mark.slow
+def test_a_beat_does_not_write_beside_deferred_transactions_of_sqlite(tmp_path):
+    project = UserProject(tmp_path, "", {"orders/celery.py": EAGER_APP})
+    project.manage("migrate")
+    with run_beat(project) as beat:
+        beat.wait_for("Sending due task", count=20)
+        listed = project.manage("concord", "beats").stdout
+
+    assert ("running" in listed, "transaction_mode" in beat.output) == (False, True)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("vendor", ["sqlite", "mysql"])
 def test_a_plain_beat_reports_on_other_databases(vendor, tmp_path, request):
-    settings = ""
+    settings = "DATABASES['default']['OPTIONS'] = {'transaction_mode': 'IMMEDIATE'}"
     if vendor == "mysql":
         database = request.getfixturevalue("mariadb").create_database()
         settings = f"{DRIVER}DATABASES = {{'default': {database!r}}}\n"

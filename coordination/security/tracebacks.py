@@ -11,6 +11,7 @@ from coordination.security.redaction import redact_text
 ERROR_CHARS_MAX: Final = 500
 PART_CHARS_MAX: Final = 2_000
 TRACEBACK_CHARS_MAX: Final = 8_000
+_OWN_PACKAGES: Final = ("coordination.", "celery.")
 _OMISSION: Final = "  [...]\n"
 _FRAME: Final = re.compile(
     r'^(?P<indent>[ |]*)File ".*", line \d+.*\n(?:(?P=indent)  .*\n)*', re.MULTILINE
@@ -43,9 +44,9 @@ def traceback_text(error: BaseException) -> str:
 
 
 def project_frames(error: BaseException) -> TracebackType | None:
-    """Return the traceback from its first frame outside Concord, or all of it if it has none."""
+    """Return the traceback from its first frame outside Concord and Celery, or all of it."""
     frames = error.__traceback__
-    while frames and str(frames.tb_frame.f_globals.get("__name__")).startswith("coordination."):
+    while frames and str(frames.tb_frame.f_globals.get("__name__")).startswith(_OWN_PACKAGES):
         frames = frames.tb_next
     return frames or error.__traceback__
 

@@ -272,16 +272,19 @@ def clean_text(text: str) -> str:
 def alternatives(row_filter: RowFilter, grammar: FilterGrammar) -> list[RowFilter]:
     """Return alternative filters to suggest when no row matches.
 
-    Each one treats a `key:value` term as plain text, because `store:5` may be an object's name.
+    Each one treats a `key:value` term as plain text, because `store:5` may be an object's name. A
+    task's name is more likely to lack its module.
     """
     found = []
     validated = {WINDOW_KEY, *_AMOUNTS, *TIME_KEYS, *grammar.counts, *grammar.choices}
     for index, term in enumerate(row_filter.terms):
         if term.key not in {"text", "name", *validated}:
             terms = list(row_filter.terms)
-            terms[index] = replace(
-                term, key="text", values=(f"{term.key}:{','.join(term.values)}",)
-            )
+            if term.key == "task" and "*" not in "".join(term.values):
+                terms[index] = replace(term, values=tuple(f"*{name}*" for name in term.values))
+            else:
+                text = f"{term.key}:{','.join(term.values)}"
+                terms[index] = replace(term, key="text", values=(text,))
             found.append(RowFilter(terms=tuple(terms)))
     return found
 

@@ -13,7 +13,9 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
 from coordination.admin_base.windows import WINDOW_KEY, RowWindow
+from coordination.health.api import uses_celery_outbox
 
+from ..celery_tasks.message_list import list_page
 from ..counters import views as counter_views
 from ..database import QueryTimeoutError
 from ..format.timestamps import now_ms
@@ -150,7 +152,8 @@ def _to_filter(query: str, grammar: FilterGrammar, zone: tzinfo) -> RowFilter:
 
 def _matching_lists(query: str, zone: tzinfo, window: RowWindow) -> Iterator[SearchResult]:
     """Yield a link to each list in which the query, read as a filter (`state:held`), finds rows."""
-    for page in _LISTS:
+    celery_lists = [list_page(is_export=False)] if uses_celery_outbox() else []
+    for page in (*_LISTS, *celery_lists):
         detail = _("all rows that match")
         try:
             row_filter = _to_filter(query, page.grammar, zone)

@@ -294,6 +294,8 @@ def _unserved_summary(rows: list[CeleryQueueRow]) -> WorkersSummary:
         "previous workers stopped."
     )
     names = [row.name for row in rows]
+    if all(row.oldest_ms is not None for row in rows):  # `concord run` serves none of these
+        advice = _("Start a Celery worker with --queues {queues}, or correct the tasks' route.")
     return WorkersSummary(
         icon="bad",
         hue="bad" if waiting else "wait",

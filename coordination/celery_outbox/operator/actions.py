@@ -44,7 +44,7 @@ CHANGES: Final = {
     ),
     Action.DISCARD_CELERY_TASK: TaskChange(
         states=_DISCARDABLE,
-        rule=_("Only waiting, failed, lost and held tasks can be discarded."),
+        rule=_("Only unstarted, failed, lost and held tasks can be discarded."),
         effect=_(
             "A discarded task never runs, and its arguments are deleted. If it has no result yet, "
             "it ends as revoked, and its chord fails."

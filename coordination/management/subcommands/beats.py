@@ -36,7 +36,7 @@ def handle(options: Mapping[str, Any]) -> int:
     for beat in beats:
         sys.stdout.write("\n  ".join(_describe(beat)) + "\n")
     if not beats:
-        sys.stdout.write("No Celery beat has reported.\n")
+        sys.stdout.write("No Celery beat is known.\n")
     return int(any(beat.is_stopped for beat in beats))
 
 

@@ -42,6 +42,7 @@ def test_failed_task_starts_anew_under_its_id_and_its_chain_goes_on(site):
     (retried, failed) = site.call(FAILURES.format("first"))
     assert [retried[0], failed[0]] == ["LookupError: chain is not repaired"] * 2
     assert ("in look_up" in retried[1], "in look_up" in failed[1]) == (True, True)
+    assert "celery/app" not in failed[1]
     assert (retried[2], failed[2]) == (None, '"chain"')
 
     operate(site, "send_again", "first")

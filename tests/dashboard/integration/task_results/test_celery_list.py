@@ -149,3 +149,12 @@ def test_no_action_runs_on_a_filter_that_was_not_understood(client):
     form = {"action": "discard", "_selected_action": key, "select_across": "1"}
     assert client.post(f"{ADMIN}?state=faild", form).status_code == 302
     assert key not in dialog.text
+
+
+def test_the_top_search_and_a_tasks_short_name_lead_to_the_list(client, settings):
+    settings.COORDINATION = settings.COORDINATION | {"CELERY_OUTBOX": ["shop.*"]}
+    row_id = failed("order-4711")
+
+    assert client.get("/find", {"q": "order-4711"}).url.startswith(f"{LIST}?q=")
+    ((suggestion, _url),) = client.get(LIST, {"q": "task:send"}).context["alternatives"]
+    assert listed(client, suggestion) == {row_id}

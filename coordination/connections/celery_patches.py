@@ -235,6 +235,17 @@ def replace_connection_for_read(consumer: Any, connect: Callable[..., Any]) -> N
     consumer.connection_for_read = connect
 
 
+def ignore_control_commands(consumer: Any, is_ignored: Callable[[Any], bool]) -> None:
+    """Make a worker neither run nor answer the remote control messages that `is_ignored` picks."""
+
+    def handle(original: Callable[..., Any], body: Any, message: Any = None) -> Any:
+        return None if is_ignored(body) else original(body, message)
+
+    for step in consumer.steps:
+        if step.name == "celery.worker.consumer.control.Control":
+            step.box.node.handle_message = partial(handle, step.box.node.handle_message)
+
+
 def after_each_reconnect(consumer: Any, callback: Callable[[], None]) -> None:
     """Call `callback` whenever a worker is ready again. `worker_ready` is sent only once."""
     consumer.on_ready = _followed_by(consumer.on_ready, callback)

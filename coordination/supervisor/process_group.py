@@ -35,7 +35,10 @@ class GuardedGroup:
         self._id = self.guard.pid
 
     def start(
-        self, command: Sequence[str], environment: Mapping[str, str]
+        self,
+        command: Sequence[str],
+        environment: Mapping[str, str],
+        descriptors: Sequence[int] = (),
     ) -> subprocess.Popen[bytes]:
         """Start a process in the group, with its standard output and error going to one pipe."""
         self.keep_guarded()
@@ -46,6 +49,7 @@ class GuardedGroup:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             process_group=self._id,
+            pass_fds=descriptors,
         )
 
     def fork(self, main: Callable[[], object], detach: Callable[[], object]) -> ForkedProcess:

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final
 
-from coordination.workers.types import ProcessKind, ProcessStatus, SkippedModule
+from coordination.workers.types import ProcessKind, ProcessStatus, SkippedModule, WaitingWorker
 
 
 class Role(StrEnum):
@@ -39,6 +39,8 @@ STOPPED_FIRST: Final = frozenset({Role.PREPARE, Role.CALL, Role.TASKS, Role.CONS
 
 While they drain, the other roles keep running to finish, flush and record that work.
 """
+STANDBY_HOSTS: Final = (Role.SWEEP, Role.OBSERVE, Role.FLUSH)
+"""The roles that can watch the queues of the waiting workers, because they never fork."""
 UNWIND_S: Final = 4.0
 """How long before the end of the drain tasks are interrupted, unless that is over half of it."""
 PURPOSES: Final = {
@@ -104,6 +106,8 @@ class ProcessSpec:
     arguments: tuple[str, ...]
     """The arguments after `manage.py concord`."""
     detail: str = ""
+    waiting: WaitingWorker | None = None
+    """Set for a Celery worker that has no process until its first task arrives."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,6 +118,8 @@ class RunPlan:
     skipped: Mapping[str, str]
     unused: tuple[Role, ...]
     """The skipped roles that the options or the settings do not call for."""
+    standby_host: Role | None = None
+    """The role whose process watches the queues of the waiting workers, if there are any."""
 
     def summarize(self) -> list[str]:
         """Like `describe`, with one line for all unused roles."""
@@ -190,7 +196,7 @@ def plan(
 ) -> RunPlan:
     """Decide which background processes `concord run` starts for this project.
 
-    `instance` goes into the Celery workers' names, to make them unique to this supervisor.
+    `instance` ends the Celery workers' names, to make them unique to this supervisor.
     """
     sizes = dict(CONCURRENCY)
     if facts.worker_concurrency:
@@ -207,9 +213,11 @@ def plan(
         elif (reason := why_not_needed(role, facts)) is not None:
             unused[role] = reason
         elif role in QUEUE_SUFFIXES:
-            worker = _celery_worker(role, facts, instance, sizes[role], extra_queues)
-            is_unused = not only and _is_unused(role, facts, extra_queues)
-            processes.append(_on_standby(worker) if is_unused else worker)
+            name, size = f"{role}-{instance}", sizes[role]
+            may_wait = not only and role in on_demand_roles(facts)
+            processes.append(
+                _celery_worker(role, facts, name, size, extra_queues, may_wait=may_wait)
+            )
         elif role is Role.TASKS:
             for alias, queues in facts.task_queues.items():
                 name = role if alias == "default" else f"{role}.{alias}"
@@ -223,22 +231,30 @@ def plan(
             processes.append(ProcessSpec(name=role, role=role, arguments=(role,)))
     skipped |= {f"module {found.module}": found.reason for found in skipped_modules}
     skipped = {str(role): why for role, why in unused.items()} | skipped
-    return RunPlan(processes=tuple(processes), skipped=skipped, unused=tuple(unused))
+    host = next((role for role in STANDBY_HOSTS if role not in unused), None)
+    return RunPlan(
+        processes=tuple(processes if host else map(_with_own_standby, processes)),
+        skipped=skipped,
+        unused=tuple(unused),
+        standby_host=host if any(process.waiting for process in processes) else None,
+    )
 
 
-def _is_unused(role: Role, facts: ProjectFacts, extra_queues: Sequence[str]) -> bool:
-    # A project that uses Celery may send Concord's tasks at any time, or ping its workers.
-    uses_celery = facts.has_celery_app or facts.has_celery_tasks or extra_queues
-    return role in on_demand_roles(facts) and not (role is Role.CALL and uses_celery)
-
-
-def _on_standby(worker: ProcessSpec) -> ProcessSpec:
-    detail = f"{worker.detail}; starts on demand"
-    return replace(worker, arguments=(*worker.arguments, "--on-demand"), detail=detail)
+def _with_own_standby(process: ProcessSpec) -> ProcessSpec:
+    """Let a waiting worker watch its own queues, because no other role can."""
+    if process.waiting is None:
+        return process
+    return replace(process, arguments=(*process.arguments, "--on-demand"), waiting=None)
 
 
 def _celery_worker(
-    role: Role, facts: ProjectFacts, instance: str, size: int, extra_queues: Sequence[str]
+    role: Role,
+    facts: ProjectFacts,
+    name: str,
+    size: int,
+    extra_queues: Sequence[str],
+    *,
+    may_wait: bool,
 ) -> ProcessSpec:
     queues, note = queues_of(role, facts.node), ""
     if role is Role.CALL:
@@ -250,11 +266,15 @@ def _celery_worker(
             note = f". Your own tasks need your own worker, or --queues {facts.default_queue}"
     names = list(dict.fromkeys(queues))
     options = (f"--queues={','.join(names)}", f"--concurrency={size}")
+    # A worker of the project's own queues must answer the project's pings.
+    waits = may_wait and queues == queues_of(role, facts.node) and facts.default_queue not in queues
+    start = ", on demand" if waits else ""
     return ProcessSpec(
         name=role,
         role=role,
-        arguments=("worker", *options, f"--hostname={role}-{instance}"),
-        detail=f" (queues: {', '.join(names)}; concurrency {size}){note}",
+        arguments=("worker", *options, f"--hostname={name}"),
+        detail=f"{start} (queues: {', '.join(names)}; concurrency {size}){note}",
+        waiting=WaitingWorker(name=name, queues=tuple(names), slots=size) if waits else None,
     )
 
 

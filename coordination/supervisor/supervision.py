@@ -5,7 +5,8 @@ import signal
 import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 
 from coordination.runtime import clock
@@ -37,6 +38,10 @@ class SupervisedProcess:
     main: Callable[[], object] | None = None
     """If given, a forked process calls this function instead of executing the command."""
     stops_first: bool = False
+    variables: Mapping[str, str] = field(default_factory=dict)
+    """Environment variables that only this child gets."""
+    descriptors: Sequence[int] = ()
+    """Open files that the child inherits."""
     process: subprocess.Popen[bytes] | ForkedProcess | None = None
     started_at: float = 0.0
     start_at: float = 0.0
@@ -62,8 +67,14 @@ class ProcessSupervisor:
     """
 
     def __init__(
-        self, children: Sequence[SupervisedProcess], environment: Mapping[str, str], logs: LogRelay
+        self,
+        children: Sequence[SupervisedProcess],
+        environment: Mapping[str, str],
+        logs: LogRelay,
+        on_poll: Callable[[], object] = lambda: None,
     ) -> None:
+        """`on_poll` is called several times a second, and may change a child's `start_at`."""
+        self._on_poll = on_poll
         self._children = children
         self._environment = environment
         self._logs = logs
@@ -78,7 +89,7 @@ class ProcessSupervisor:
         with self._catching_signals(), closing(GuardedGroup()) as group:
             try:
                 while not self._signalled_at:
-                    self._start_due(group)
+                    self._start_due(group, self._children)
                     self._poll(group)
                 self._drain(group, drain_s)
             finally:
@@ -102,19 +113,21 @@ class ProcessSupervisor:
         for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
 
-    def _detach_child(self) -> None:
+    def _detach_child(self, child: SupervisedProcess) -> None:
+        os.environ.update(child.variables)
         self._restore_handlers()
         self._logs.close_inherited()
 
-    def _start_due(self, group: GuardedGroup) -> None:
-        for child in self._children:
+    def _start_due(self, group: GuardedGroup, children: Sequence[SupervisedProcess]) -> None:
+        for child in children:
             if child.process is None and clock.monotonic() >= child.start_at:
                 child.started_at = clock.monotonic()
                 try:
                     if child.main is None:
-                        child.process = group.start(child.command, self._environment)
+                        environment = {**self._environment, **child.variables}
+                        child.process = group.start(child.command, environment, child.descriptors)
                     else:
-                        child.process = group.fork(child.main, self._detach_child)
+                        child.process = group.fork(child.main, partial(self._detach_child, child))
                 except OSError as error:
                     self._schedule_restart(child, f"could not be started ({error})")
                     continue
@@ -135,6 +148,7 @@ class ProcessSupervisor:
                 self._schedule_restart(child, _describe_exit(status))
             elif status not in (0, -signal.SIGTERM):
                 self._logs.log(f"{child.name} {_describe_exit(status)}")
+        self._on_poll()
         if os.getpid() == 1:  # started by `call_command`, and so without `container_init`
             _reap_adopted([group.guard, *(child.process for child in self._children)])
 
@@ -155,15 +169,25 @@ class ProcessSupervisor:
         )
         began = clock.monotonic()
         first = [child for child in self._children if child.stops_first]
+        last = [child for child in self._children if not child.stops_first]
         _terminate(first)
-        self._wait(group, lambda: any(child.process for child in first), until=began + drain_s / 2)
-        _terminate([child for child in self._children if not child.stops_first])
-        self._wait(group, lambda: any(it.process for it in self._children), until=began + drain_s)
+        # The work that drains may need a worker that has been waiting for its first task.
+        self._wait(group, first, until=began + drain_s / 2, may_start=last)
+        _terminate(last)
+        self._wait(group, self._children, until=began + drain_s)
 
-    def _wait(self, group: GuardedGroup, busy: Callable[[], bool], *, until: float) -> None:
-        while busy() and clock.monotonic() < until:
+    def _wait(
+        self,
+        group: GuardedGroup,
+        children: Sequence[SupervisedProcess],
+        *,
+        until: float,
+        may_start: Sequence[SupervisedProcess] = (),
+    ) -> None:
+        while any(child.process for child in children) and clock.monotonic() < until:
             if self._signalled_at[-1] - self._signalled_at[0] > SAME_SIGNAL_S:
                 return
+            self._start_due(group, [child for child in may_start if not child.started_at])
             self._poll(group)
 
     def _kill_running(self) -> list[str]:

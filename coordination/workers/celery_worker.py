@@ -5,7 +5,7 @@ import logging
 import os
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from importlib import import_module
 from typing import Any, Final
@@ -23,12 +23,16 @@ from coordination import conf, registry
 from coordination.celery_support import application
 from coordination.celery_support.default_routes import TASK_PREFIX
 from coordination.celery_support.worker_jobs import confine_signal_actions
-from coordination.connections import celery_compat, celery_patches
+from coordination.connections import celery_compat, celery_control, celery_patches
 from coordination.runtime import upcalls
 from coordination.runtime.attempt_context import run_attempt
 from coordination.runtime.children import log_handlers, start_method, telemetry
 from coordination.workers import broker_liveness, connection_reuse
+from coordination.workers.standby import HANDOVER_S, WorkerStandby
+from coordination.workers.standby_board import StandbyBoard
+from coordination.workers.types import WaitingWorker
 
+_OWN_SUFFIXES: Final = ("prepare", "finish", "decide", "call")
 _DEFAULTS: Final = {
     "broker_connection_retry_on_startup": True,
     "broker_connection_max_retries": None,
@@ -50,12 +54,22 @@ def import_tasks() -> None:
     current_app.loader.import_default_modules()
 
 
+def find_projects_app() -> None:
+    """Import the project's task modules if it has no Celery app yet, because one may create it."""
+    if application.has_broker() and not application.project_has_app():
+        import_tasks()
+
+
 def preload(task_module: str) -> None:
     """Import the modules of Concord and Celery that every worker needs, before several fork."""
     for name in ("apps.worker", "concurrency.prefork", "worker.components", "worker.consumer"):
         import_module(f"celery.{name}")
     import_module(task_module)
     _import_stores()
+
+
+def preload_transport() -> None:
+    """Import the broker's client library, which every role needs, before several fork."""
     with suppress(Exception):  # a bad broker URL must stop only the workers, which report it
         current_app.connection_for_read().get_transport_cls()
 
@@ -79,8 +93,6 @@ def run_celery_worker(
     `task_module` is the dotted path of Concord's own tasks.
     With `on_demand`, the worker and its pool start only when the first task arrives.
     """
-    from coordination.workers.standby import WorkerStandby
-
     import_tasks()  # a task module may be what creates the project's app
     app: Any = current_app
     application.set_defaults(app, _DEFAULTS)
@@ -88,15 +100,48 @@ def run_celery_worker(
         if not app.amqp.queues.create_missing and name not in app.amqp.queues:
             app.amqp.queues.add(app.amqp.queues.new_missing(name))
     consume = partial(_consume, app, queues, task_module, hostname, concurrency, log_level)
+    waiting = WaitingWorker(name=hostname, queues=tuple(queues), slots=concurrency)
     if not on_demand:
+        if (inherited := StandbyBoard.inherited()) is not None:
+            _take_over_when_ready(inherited, hostname)
         return consume()
-    standby = WorkerStandby(app, queues, name=hostname, slots=concurrency)
-    status = 0
-    if standby.wait_for_task():
-        status = consume()
-    if status == 0:
-        standby.heartbeat.deregister()  # the worker does so only if it ever became ready
+    with closing(StandbyBoard.create([waiting])) as board:
+        standby = WorkerStandby(app, board)
+        status = 0
+        if standby.wait_for_task():
+            _take_over_when_ready(board, hostname)
+            status = consume()
+        if status == 0:
+            standby.deregister()  # the worker does so only if it ever became ready
     return status
+
+
+def _take_over_when_ready(board: StandbyBoard, hostname: str) -> None:
+    """Relieve the standby, and apply the revocations that it collected, before the first task."""
+    (waiting,) = [worker for worker in board.workers if worker.name == hostname]
+    applied = 0
+
+    def apply_revocations() -> None:
+        nonlocal applied
+        for revocation in board.revocations()[applied:]:
+            celery_control.apply_revocation(revocation)
+            applied += 1
+
+    def on_ready(sender: Any, **_: Any) -> None:
+        board.release(waiting)
+        apply_revocations()
+        sender.timer.call_after(HANDOVER_S, apply_revocations)
+
+    worker_ready.connect(on_ready, weak=False)
+
+
+def _is_roll_call_for_others(consumer: Any, command: Any) -> bool:
+    """Return whether a reply would make this worker look like one that runs the project's tasks."""
+    own = {f"{conf.current().node}.{suffix}" for suffix in _OWN_SUFFIXES}
+    own.discard(consumer.app.conf.task_default_queue)
+    queues = consumer.task_consumer.queues if consumer.task_consumer else ()  # None in an outage
+    consumed = {queue.name for queue in queues}
+    return consumed <= own and celery_control.is_roll_call(command)
 
 
 def _consume(
@@ -123,6 +168,9 @@ def _consume(
         without_heartbeat=True,
     )
     broker_liveness.shorten_timeouts(worker)  # also if it serves only the project's queues
+    if application.project_has_app():
+        is_ignored = partial(_is_roll_call_for_others, worker.consumer)
+        celery_patches.ignore_control_commands(worker.consumer, is_ignored)
     if worker.pool_cls.__module__ == "celery.concurrency.prefork":
         if start_method.may_fork():
             _hook_pool_processes(app)

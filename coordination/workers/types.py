@@ -28,6 +28,15 @@ class ProcessKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class WaitingWorker:
+    """A Celery worker that starts only when its first task arrives."""
+
+    name: str
+    queues: tuple[str, ...]
+    slots: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class RunningTask:
     """A task that a worker is running."""
 

@@ -44,7 +44,10 @@ PRIVATE = {
         "celery.worker.consumer.consumer:Consumer": (
             "connection_for_read on_connection_error_after_connected on_ready self.amqheartbeat"
         ),
-        "celery.worker.state": "active_requests all_total_count reserved_requests",
+        "celery.worker.consumer.control:Control": "self.box",
+        "celery.worker.control": "Panel revoke_by_stamped_headers",
+        "celery.worker.pidbox:Pidbox": "self.node",
+        "celery.worker.state": "active_requests all_total_count reserved_requests revoked",
     },
     "Django": {
         "django.conf:LazySettings": "_wrapped",

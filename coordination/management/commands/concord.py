@@ -12,6 +12,7 @@ import argparse
 import copy
 import os
 import sys
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
@@ -24,6 +25,8 @@ from coordination.management.pending_migrations import wait_for_migrations
 from coordination.management.subcommands import load_subcommand, subcommand_names
 from coordination.runtime.children import exit_handlers
 from coordination.supervisor import reloading
+from coordination.supervisor.roles import STANDBY_HOSTS
+from coordination.workers.standby_board import StandbyBoard
 
 EXIT_COULD_NOT_RUN = 2
 
@@ -38,6 +41,18 @@ def _accept_after_subcommand(
             # A default would overwrite a value that was given before the subcommand.
             hidden.default = hidden.help = argparse.SUPPRESS
             subparser._add_action(hidden)
+
+
+def _standing_in_for_workers(subcommand: str) -> AbstractContextManager[None]:
+    """Watch the queues of the waiting Celery workers, if `concord run` has chosen this process."""
+    if subcommand not in STANDBY_HOSTS or (board := StandbyBoard.inherited()) is None:
+        return nullcontext()
+    from celery import current_app
+
+    from coordination.workers import celery_worker, standby
+
+    celery_worker.find_projects_app()
+    return standby.WorkerStandby(current_app, board).in_background()
 
 
 class Command(BaseCommand):
@@ -78,6 +93,10 @@ class Command(BaseCommand):
         """Run the selected subcommand, and exit with its status if that is not 0."""
         return_pooled_connections()  # most subcommands only wait for their threads
         application.import_projects_app()
+        with _standing_in_for_workers(options["subcommand"]):
+            self._run_subcommand(options)
+
+    def _run_subcommand(self, options: dict[str, Any]) -> None:
         if not options.get("once") and not wait_for_migrations(options["subcommand"]):
             return
         try:

@@ -4,8 +4,8 @@ import os
 import secrets
 import sys
 from argparse import ArgumentParser, ArgumentTypeError
-from collections.abc import Mapping
-from contextlib import closing
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, closing
 from functools import partial
 from typing import Any
 
@@ -14,7 +14,6 @@ from django.core.management import load_command_class
 from django.core.management.base import CommandError
 
 from coordination import conf
-from coordination.celery_support import application
 from coordination.checks.prepared_transactions import startup_warnings
 from coordination.kernel.suggestions import unknown_message
 from coordination.management.subcommands import load_subcommand
@@ -24,6 +23,7 @@ from coordination.routers import migrate_advice
 from coordination.runtime.shutdown import POLL_S, stop_on_signal
 from coordination.supervisor import forking, project, roles
 from coordination.supervisor.container_init import own_launcher
+from coordination.supervisor.on_demand import OnDemandWorkers
 from coordination.supervisor.output import LogRelay
 from coordination.supervisor.process_title import set_title
 from coordination.supervisor.reloading import add_reload_argument
@@ -31,6 +31,7 @@ from coordination.supervisor.roles import Role, RunPlan
 from coordination.supervisor.skipped_modules import skipped_modules
 from coordination.supervisor.supervision import ProcessSupervisor, SupervisedProcess
 from coordination.workers import celery_worker
+from coordination.workers.heartbeat import host
 
 DRAIN_S = 25.0
 """The default time that child processes get to finish their work at shutdown.
@@ -148,7 +149,7 @@ def handle(options: Mapping[str, Any]) -> int:
         sys.stdout.write("".join(f"{line}\n" for line in plan.describe()))
         return 0
     names = [each.name for each in plan.processes]
-    with closing(LogRelay(names, prefix=not options["no_prefix"])) as logs:
+    with closing(LogRelay(names, prefix=not options["no_prefix"])) as logs, ExitStack() as stack:
         for line in plan.summarize():
             logs.log(line)
         for warning in startup_warnings():
@@ -167,8 +168,22 @@ def handle(options: Mapping[str, Any]) -> int:
             )
             for each in plan.processes
         ]
-        supervisor = ProcessSupervisor(children, environment, logs)
+        on_poll = _hold_back_workers(plan, children, logs, stack)
+        supervisor = ProcessSupervisor(children, environment, logs, on_poll)
         return 0 if supervisor.run(drain_s=options["drain_timeout"]) else 1
+
+
+def _hold_back_workers(
+    plan: RunPlan, children: Sequence[SupervisedProcess], logs: LogRelay, stack: ExitStack
+) -> Callable[[], None]:
+    """Keep the waiting workers from starting. Return the function that starts them on demand."""
+    if plan.standby_host is None:
+        return lambda: None
+    by_name = {child.name: child for child in children}
+    waiting = {each.waiting: by_name[each.name] for each in plan.processes if each.waiting}
+    workers = OnDemandWorkers(waiting, by_name[plan.standby_host], logs)
+    stack.callback(workers.close)
+    return workers.update
 
 
 def _prepare_fork(plan: RunPlan, options: Mapping[str, Any]) -> str | None:
@@ -182,7 +197,10 @@ def _prepare_fork(plan: RunPlan, options: Mapping[str, Any]) -> str | None:
         return obstacle
     for each in plan.processes:
         load_subcommand(each.arguments[0])
-    if any(each.role in roles.QUEUE_SUFFIXES for each in plan.processes):
+    workers = [each for each in plan.processes if each.role in roles.QUEUE_SUFFIXES]
+    if workers:
+        celery_worker.preload_transport()
+    if not all(each.waiting for each in workers):
         celery_worker.preload(TASK_MODULE)
     return None
 
@@ -210,11 +228,10 @@ def _wait_for_tables(logs: LogRelay) -> bool:
 
 
 def _plan(options: Mapping[str, Any]) -> RunPlan:
-    if application.has_broker() and not application.project_has_app():
-        celery_worker.import_tasks()
+    celery_worker.find_projects_app()
     plan = roles.plan(
         project.read_facts(strict=_may_consume(options)),
-        instance=secrets.token_hex(3),
+        instance=f"{secrets.token_hex(3)}@{host()}",
         only=_parsed_roles(options["only"]),
         excluded=_parsed_roles(options["excluded"]),
         concurrency=dict(options["concurrency"] or ()),

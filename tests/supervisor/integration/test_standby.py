@@ -3,17 +3,21 @@
 import os
 import secrets
 import threading
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 from celery import Celery
 
-from config.servers.ports import free_port
 from coordination.runtime import shutdown
 from coordination.supervisor.roles import Role, has_role
 from coordination.workers import standby
+from coordination.workers.standby_board import StandbyBoard
+from coordination.workers.types import WaitingWorker
+from tests.support.connections.own_redis import own_redis
 from tests.support.dashboard.workers import forget_workers, known
 from tests.support.waiting import until
+
+__all__ = ["own_redis"]
 
 pytestmark = pytest.mark.slow
 
@@ -33,9 +37,11 @@ def on_standby(monkeypatch, queue):
 
     @contextmanager
     def start(app):
-        wait = standby.WorkerStandby(app, [queue], name="call@here", slots=2).wait_for_task
-        with shutdown.background_thread(lambda: results.append(wait()), name="standby", stop=stop):
-            yield results
+        worker = WaitingWorker(name="call@here", queues=(queue,), slots=2)
+        with closing(StandbyBoard.create([worker])) as board:
+            wait = standby.WorkerStandby(app, board).wait_for_task
+            with shutdown.background_thread(lambda: results.append(wait()), name="wait", stop=stop):
+                yield results
 
     forget_workers()
     yield start
@@ -83,7 +89,35 @@ def test_task_that_a_killed_worker_held_on_redis_starts_the_worker(on_standby, q
         held.ack()  # Otherwise kombu reconnects while it closes, and leaves that socket open.
 
 
-@pytest.mark.parametrize("url", ["redis://127.0.0.1:{port}", "memory://"])
-def test_worker_starts_if_its_queues_cannot_be_counted(on_standby, url):
-    with make_app(url.format(port=free_port())) as app, on_standby(app) as results:
+def test_worker_starts_on_a_broker_that_cannot_count(on_standby):
+    with make_app("memory://") as app, on_standby(app) as results:
+        until(lambda: results == [True], "the worker starts")
+
+
+def test_worker_starts_if_the_broker_answers_but_refuses_to_count(on_standby, own_redis):
+    with own_redis.client() as client:
+        client.acl_setuser("default", enabled=True, nopass=True, commands=["-llen"])
+
+    with make_app(own_redis.url) as app, on_standby(app) as results:
+        until(lambda: results == [True], "the worker starts")
+
+
+def test_worker_keeps_waiting_through_outages_and_its_queue_is_declared_again(
+    on_standby, queue, own_redis
+):
+    def is_declared():
+        with own_redis.client() as client:
+            return client.exists(f"_kombu.binding.{queue}")
+
+    own_redis.kill()
+    with make_app(own_redis.url) as app, on_standby(app) as results:
+        own_redis.start()
+        until(is_declared, "the queue is declared")
+        own_redis.kill()
+        own_redis.start()
+        until(is_declared, "the queue is declared again")
+        assert results == []
+
+        with app.connection() as connection:
+            connection.Producer().publish("task", exchange=queue, routing_key=queue)
         until(lambda: results == [True], "the worker starts")

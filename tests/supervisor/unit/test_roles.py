@@ -53,15 +53,26 @@ def test_settings_determine_the_processes_and_every_other_role_has_a_reason(fact
         ({"has_worker_participants": True}, {}, "call"),
         ({"has_peers": True, "has_callers": True}, {}, ""),
         ({"has_celery_tasks": True}, {}, "prepare finish"),
-        ({"has_celery_app": True}, {}, "prepare finish"),
+        ({"has_celery_app": True, "has_celery_tasks": True}, {}, "prepare finish call"),
+        ({"has_celery_app": True, "default_queue": "shop.call"}, {}, "prepare finish"),
         ({}, {"extra_queues": ["mail"]}, "prepare finish"),
         ({}, {"only": [Role.FINISH]}, ""),
     ],
 )
 def test_workers_that_nothing_calls_for_wait_on_standby(facts, options, names):
-    found = arguments(replace(BROKER, **facts), **options)
+    chosen = plan(replace(BROKER, **facts), instance="x", **options)
 
-    assert [name for name in found if "--on-demand" in found[name]] == names.split()
+    assert [each.name for each in chosen.processes if each.waiting] == names.split()
+    assert chosen.standby_host == (Role.SWEEP if names else None)
+
+
+def test_waiting_workers_watch_their_own_queues_only_if_no_other_role_can():
+    assert plan(BROKER, instance="x", excluded=[Role.SWEEP]).standby_host is Role.OBSERVE
+
+    chosen = plan(BROKER, instance="x", excluded=[Role.SWEEP, Role.OBSERVE])
+
+    assert [each.arguments[-1] for each in chosen.processes] == ["--on-demand"] * 3
+    assert not any(each.waiting for each in chosen.processes)
 
 
 def test_task_backend_that_allows_any_queue_is_skipped_with_the_fix():

@@ -1,10 +1,11 @@
 """A Celery app under CELERY_OUTBOX, whose messages the test reads from Redis or runs itself."""
 
 import secrets
+from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
-from celery import Celery, current_app
+from celery import Celery, _state, current_app
 from celery.app.trace import build_tracer
 from django.apps import apps
 from kombu import Queue
@@ -39,6 +40,17 @@ def sweep():
 
 def _echo(*args, **_):
     return args[-1]
+
+
+@contextmanager
+def _as_current(app):
+    """Make an app this thread's current one, as in a worker. Celery 5.5's chords rely on that."""
+    previous = _state._tls.current_app
+    app.set_current()
+    try:
+        yield
+    finally:
+        _state._tls.current_app = previous
 
 
 class LocalApp:
@@ -86,7 +98,8 @@ class LocalApp:
         request |= {key: message.properties.get(key) for key in ("reply_to", "correlation_id")}
         task = self.app.tasks[request["task"]]
         task.__trace__ = build_tracer(task.name, task, app=self.app)
-        outcome = task.__trace__(request["id"], args, kwargs, request)
+        with _as_current(self.app):
+            outcome = task.__trace__(request["id"], args, kwargs, request)
         return outcome.retval if outcome.info is None else outcome.info.retval
 
 

@@ -290,7 +290,7 @@ def test_wrong_password_raises_store_unavailable(own_redis: OwnRedis) -> None:
         wrong.call("PING")
     right.call("SET", "n", 1)
 
-    assert right.call("CLIENT", "LIST").split(b" db=")[1].split()[0] == b"3"
+    assert b" db=3 " in right.call("CLIENT", "INFO")
 
 
 def test_collected_connection_closes_its_socket_without_a_warning(recwarn):

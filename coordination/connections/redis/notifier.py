@@ -68,7 +68,7 @@ class RedisNotifier:
         runtime.register(reset=self._reset)
 
     def _reset(self) -> None:
-        _close(self._subscriptions)  # safe after a fork: redis-py sends nothing from the child
+        _close(self._subscriptions)  # safe after a fork: the child sends nothing
         self._wakeups = WakeupRegistry()
         self._mutex = runtime.mutex()
         self._reader: dict[None, Wakeup] = {}

@@ -1,9 +1,9 @@
 """The client of one Redis store. Each command has a deadline and is never applied twice.
 
-redis-py only opens the connection (address, TLS). Commands are then written straight to the socket,
-and replies are parsed with hiredis. That has three benefits: it takes about 60% of the CPU time of
-redis-py's client, no hidden retry can apply one ``INCR`` several times, and the deadline holds even
-if a reply trickles in.
+The store opens its own sockets, writes commands straight to them, and parses replies with hiredis.
+That takes about 60% of the CPU time of redis-py's client, no hidden retry can apply one ``INCR``
+several times, and the deadline holds even if a reply trickles in. So no guarantee depends on the
+version of redis-py.
 
 Cluster mode is detected right after the first call.
 """

@@ -50,7 +50,7 @@ class PrimaryWatcher:
         runtime.register(reset=self._reset)
 
     def _reset(self) -> None:
-        self._unsubscribe()  # safe after a fork: redis-py sends nothing from the child
+        self._unsubscribe()  # safe after a fork: the child sends nothing
         # A child must not cut the connections that it shares with its parent.
         self._connections: weakref.WeakKeyDictionary[Cuttable, Address] = (
             weakref.WeakKeyDictionary()

@@ -35,6 +35,15 @@ class _StatementUser:
 STATEMENT: Final = _StatementUser()
 """Among the users of a hold, this stands for the code that has acquired the lock."""
 LATE_REASON: Final = "it was released when its `async with` statement was cancelled or failed"
+_REMEDY: Final = (
+    "Repeat the work under a new lock, or pass guard_commits=False to commit regardless."
+)
+# A background task cannot be told from a task that the statement was going to await.
+_LATE_REMEDY: Final = (
+    "If this is a background task that does not need the lock, start it before the statement, or "
+    "with asyncio.create_task(coroutine, context=contextvars.Context()). Otherwise repeat the work "
+    "under a new lock."
+)
 
 
 class Hold:
@@ -121,10 +130,10 @@ class Hold:
         """Record a refused commit, and return its error."""
         grant = self.grant
         upcalls.record_refused_commit(grant)
+        remedy = _LATE_REMEDY if reason == LATE_REASON else _REMEDY
         return CommitRefused(
             f"{grant.resource} was lost, so the transaction that ran under it cannot commit: "
-            f"{reason}. Repeat the work under a new lock, or pass guard_commits=False to commit "
-            "regardless.",
+            f"{reason}. {remedy}",
             name=grant.name,
             store=grant.store,
             reason=reason,

@@ -1,6 +1,7 @@
 """`async with` keeps its lock for the transactions of its synchronous caller and of its threads."""
 
 import asyncio
+import contextvars
 import threading
 from contextlib import nullcontext, suppress
 
@@ -245,3 +246,30 @@ async def test_caller_waits_for_the_transaction_that_it_has_left_behind(made):
     await task
     async with made(wait=0):
         pass
+
+
+@pytest.mark.sample(1, of="using")
+@pytest.mark.core
+async def test_refused_background_task_is_told_a_remedy_that_works(made):
+    def write():
+        try:
+            with atomic():
+                Group.objects.create(name="row")
+        finally:
+            connections.close_all()
+
+    async def work():
+        await is_released.wait()
+        await sync_to_async(write, thread_sensitive=False)()
+
+    is_released = asyncio.Event()
+    with suppress(TimeoutError):
+        async with made():
+            inside = asyncio.create_task(work())
+            apart = asyncio.create_task(work(), context=contextvars.Context())
+            raise TimeoutError
+    is_released.set()
+
+    with pytest.raises(CommitRefused, match=r"create_task\(.*context=contextvars\.Context\(\)\)"):
+        await inside
+    await apart  # which is not refused

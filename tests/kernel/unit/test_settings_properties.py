@@ -44,6 +44,7 @@ VALID = {
     "UNSAFE_SEQUENTIAL_COMMIT": True,
     "CREATE_GROUPS": False,
     "CELERY_OUTBOX": ["shop.*", "!shop.tasks.alert"],
+    "CELERY_FAILED_TTL": 3600,
     "METRICS_TOKEN": SECRET,
     "ALERTS": {
         "WEBHOOK": {"URL": "https://e/", "SECRET": f"whsec_{SECRET}"},

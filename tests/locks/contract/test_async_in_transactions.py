@@ -251,25 +251,26 @@ async def test_caller_waits_for_the_transaction_that_it_has_left_behind(made):
 @pytest.mark.sample(1, of="using")
 @pytest.mark.core
 async def test_refused_background_task_is_told_a_remedy_that_works(made):
-    def write():
+    def write(name):
         try:
             with atomic():
-                Group.objects.create(name="row")
+                Group.objects.create(name=name)
         finally:
             connections.close_all()
 
-    async def work():
+    async def work(name):
         await is_released.wait()
-        await sync_to_async(write, thread_sensitive=False)()
+        await sync_to_async(write, thread_sensitive=False)(name)
 
     is_released = asyncio.Event()
     with suppress(TimeoutError):
         async with made():
-            inside = asyncio.create_task(work())
-            apart = asyncio.create_task(work(), context=contextvars.Context())
+            inside = asyncio.create_task(work("inside"))
+            apart = asyncio.create_task(work("apart"), context=contextvars.Context())
             raise TimeoutError
     is_released.set()
 
     with pytest.raises(CommitRefused, match=r"create_task\(.*context=contextvars\.Context\(\)\)"):
         await inside
-    await apart  # which is not refused
+    await apart
+    assert [group.name async for group in Group.objects.all()] == ["apart"]

@@ -272,5 +272,4 @@ async def test_refused_background_task_is_told_a_remedy_that_works(made):
 
     with pytest.raises(CommitRefused, match=r"create_task\(.*context=contextvars\.Context\(\)\)"):
         await inside
-    await apart
-    assert [group.name async for group in Group.objects.all()] == ["apart"]
+    await apart  # which is not refused

@@ -41,6 +41,12 @@ app.config_from_object("django.conf:settings", namespace="CELERY")
 def touch(name):
     pathlib.Path(name).touch()
 
+@app.task(name="await_file")
+def await_file(name):
+    pathlib.Path("awaiting").touch()
+    while not pathlib.Path(name).exists():
+        time.sleep(0.05)
+
 @signals.task_revoked.connect
 def revoked(request, **_):
     pathlib.Path(f"revoked-{request.args[0]}").touch()
@@ -198,6 +204,19 @@ def test_workers_start_if_the_sweeper_keeps_exiting(make_site):
         running.wait_for("starting call, because sweep keeps exiting")
         site.send("first")
         site.wait_for("first")
+
+
+def test_finish_worker_still_starts_for_the_work_that_drains_at_shutdown(make_site):
+    site = make_site()
+
+    with site.run("--except=observe", "--drain-timeout=200") as running:
+        site.app.send_task("await_file", ("finished",), queue=f"{site.node}.call")
+        site.wait_for("awaiting")
+        running.process.terminate()
+        running.wait_for("stopping:")
+        site.send("finished", role="finish")
+
+        assert running.process.wait(60) == 0
 
 
 def test_workers_of_participants_start_at_once_and_never_pose_as_the_sites(make_site):

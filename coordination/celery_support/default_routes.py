@@ -47,6 +47,20 @@ def install(app: Any) -> None:
     celery_patches.append_router(app, DefaultRoute(app))
 
 
+def own_queues() -> set[str]:
+    """Return the names of this service's queues for Concord's tasks."""
+    return {f"{conf.current().node}.{suffix}" for suffix in ("call", *_SUFFIXES.values())}
+
+
+def foreign_queue(app: Any) -> str | None:
+    """Return the project's queue to which the calls of the Celery API go, if they go to one."""
+    try:
+        name = str(app.amqp.router.route({}, RUN_GRANTED_TASK, (), {})["queue"].name)
+    except Exception:  # noqa: BLE001 - a project's router may need the call's arguments
+        return None
+    return None if name in own_queues() else name
+
+
 @celeryd_after_setup.connect(dispatch_uid=__name__)
 def _follow_rerouted_tasks(instance: Any, **_: Any) -> None:
     """Make a worker that consumes Celery's default queue also consume Concord's `call` queue.

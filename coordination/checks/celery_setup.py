@@ -1,6 +1,6 @@
 """Checks of the project's Celery configuration."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from django.core.checks import CheckMessage, Error, Warning, register  # noqa: A004
@@ -21,8 +21,8 @@ OP_ID_TTL_MS_MIN = 86_400_000
 def check_celery(settings: Settings) -> Iterator[CheckMessage]:
     """Check that Celery is configured to run Concord's tasks safely.
 
-    Celery must have a broker if one is needed, redeliver interrupted tasks, accept only JSON, and
-    reuse database connections.
+    Celery must have a broker if one is needed, redeliver interrupted tasks, carry Concord's tasks
+    as JSON, and reuse database connections. The project's own tasks may have any serializer.
     """
     if not (settings.participants or is_celery_in_use()):
         return
@@ -50,13 +50,8 @@ def check_celery(settings: Settings) -> Iterator[CheckMessage]:
         )
     yield from _check_broker_url(app, is_needed=bool(settings.participants))
     yield from _check_tasks(app)
-    if not _only_json(app.conf.accept_content):
-        yield Error(
-            f"Celery accepts {sorted(app.conf.accept_content)}, but should accept only JSON.",
-            hint="Set CELERY_ACCEPT_CONTENT = ['json']. A pickled message from the broker can "
-            "run arbitrary code.",
-            id="concord.E011",
-        )
+    yield from _check_pickle(app)
+    yield from _check_json_is_accepted(app, settings)
     visibility_s = (app.conf.broker_transport_options or {}).get("visibility_timeout", 0)
     if settings.op_id_ttl_ms < max(OP_ID_TTL_MS_MIN, visibility_s * 1000):
         yield _op_id_ttl_error(settings, max(OP_ID_TTL_MS_MIN // 1000, visibility_s))
@@ -95,17 +90,55 @@ def _check_tasks(app: Any) -> Iterator[CheckMessage]:
                 hint=f"Set CELERY_TASK_{setting.upper()} = True.",
                 id="concord.E010",
             )
-    not_json = [name for name in task_names if not _only_json([app.tasks[name].serializer])]
-    if not_json:
+    if not_json := [name for name in task_names if app.tasks[name].serializer != "json"]:
         yield Error(
             f"The tasks {', '.join(not_json)} are not serialized as JSON.",
-            hint="Set CELERY_TASK_SERIALIZER = 'json'.",
+            hint="Leave the tasks 'coordination.*' out of the annotation that sets their "
+            "serializer. Your own tasks can keep theirs.",
             id="concord.E011",
         )
 
 
-def _only_json(content: Iterable[str]) -> bool:
-    return set(content) <= {"json", "application/json"}
+def _check_pickle(app: Any) -> Iterator[CheckMessage]:
+    from coordination.connections import celery_serializers
+
+    accepted = {*app.conf.accept_content, *(app.conf.result_accept_content or ())}
+    if pickles := celery_serializers.pickles_among(accepted):
+        yield Warning(
+            f"Celery accepts pickle ({', '.join(pickles)}). Unless the pickles are signed, a "
+            "client that can write to the broker, the result backend or the Celery outbox's "
+            "tables can run any code in your workers.",
+            hint="Move your tasks to JSON, or silence this check. The Celery outbox and @once "
+            "work with pickle, and no page or sweeper unpickles a message.",
+            id="concord.W011",
+        )
+
+
+def _check_json_is_accepted(app: Any, settings: Settings) -> Iterator[CheckMessage]:
+    """Report a project that needs Concord's tasks, if their workers would reject them."""
+    from coordination.celery_support import default_routes
+    from coordination.connections import celery_serializers
+
+    serves_calls = bool(settings.continuations or (settings.signing and settings.signing.callers))
+    if celery_serializers.accepts_json(app) or app.conf.task_always_eager:
+        return
+    if celery_serializers.requires_signatures(app):
+        if serves_calls or settings.participants or settings.peers:
+            yield Error(
+                "Celery accepts only messages that its serializer 'auth' has signed, but this "
+                "project needs Concord's Celery tasks, which are JSON.",
+                hint="Add 'json' to CELERY_ACCEPT_CONTENT. That also admits unsigned calls of "
+                "your own tasks. COORDINATION['SIGNING'] signs those of Concord's.",
+                id="concord.E011",
+            )
+    elif serves_calls and (queue := default_routes.foreign_queue(app)):
+        yield Error(
+            f"Concord's Celery tasks are JSON, but are routed to the queue {queue!r}, whose "
+            f"workers accept only {sorted(app.conf.accept_content)}.",
+            hint="Add 'json' to CELERY_ACCEPT_CONTENT, or route the tasks 'coordination.*' to "
+            f"the queue '{settings.node}.call'.",
+            id="concord.E011",
+        )
 
 
 def _op_id_ttl_error(settings: Settings, minimum_s: float) -> CheckMessage:

@@ -17,6 +17,7 @@ from coordination.celery_support import application
 from coordination.connections import celery_compat
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.transactions.participants import registry as transaction_registry
+from tests.support.celery_outbox.serializers import OWN_JSON, SEALED, own_serializers  # noqa: F401
 from tests.support.management.concord_command import manage
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -237,9 +238,48 @@ def test_e023_celery_cannot_use_the_brokers_url(settings, monkeypatch, set_celer
     assert "hunter2" not in str(checks.check_celery(None))
 
 
-def test_e011_celery_accepts_pickles(set_celery: Any) -> None:
-    set_celery("accept_content", ["json", "pickle"])
+@pytest.mark.parametrize("setting", ["accept_content", "result_accept_content"])
+@pytest.mark.parametrize(
+    "name", ["pickle", "application/x-python-serialize", "application/x-signed-pickle", SEALED]
+)
+@pytest.mark.usefixtures("own_serializers")
+def test_w011_celery_accepts_pickles(set_celery: Any, setting: str, name: str) -> None:
+    set_celery(setting, ["json", name])
 
+    assert _check_ids(checks.check_celery) == ["W011"]
+
+
+@pytest.mark.parametrize(
+    "accepted", [[OWN_JSON], ["json", "msgpack", "yaml"], ["not_registered_yet"], ["auth"]]
+)
+@pytest.mark.usefixtures("own_serializers")
+def test_other_serializers_draw_no_message(settings, set_celery, accepted):
+    settings.COORDINATION = {"NODE": "bank", "CELERY_OUTBOX": True}
+    set_celery("accept_content", accepted)
+
+    assert _check_ids(checks.check_celery) == []
+
+
+def test_e011_concords_tasks_are_needed_but_only_signed_messages_are_accepted(settings, set_celery):
+    settings.COORDINATION = {"NODE": "bank", "PARTICIPANTS": {"*": "bank"}}
+    set_celery("accept_content", [OWN_JSON])
+    assert _check_ids(checks.check_celery) == []
+
+    set_celery("accept_content", ["auth"])
+    assert _check_ids(checks.check_celery) == ["E011"]
+
+
+def test_e011_concords_tasks_are_needed_but_routed_to_workers_that_reject_json(
+    settings, set_celery, monkeypatch
+):
+    set_celery("accept_content", [OWN_JSON])
+    router = current_app.amqp.Router()
+    router.routes = [lambda *_, **__: {"queue": "celery"}]
+    monkeypatch.setattr(current_app.amqp, "router", router)
+    settings.COORDINATION = {"NODE": "bank"}
+    assert _check_ids(checks.check_celery) == []
+
+    settings.COORDINATION = {"NODE": "bank", "CONTINUATIONS": ["shop.*"]}
     assert _check_ids(checks.check_celery) == ["E011"]
 
 

@@ -64,7 +64,7 @@ def registered() -> Iterator[Callable[..., None]]:
 @pytest.fixture
 def set_celery() -> Iterator[Any]:
     """Yield a function that changes a Celery setting until the end of the test."""
-    changes = current_app.conf.changes
+    changes = current_app.conf.finalize().changes
     before = dict(changes)
     yield partial(celery_compat.override, current_app)
     changes.clear()

@@ -5,7 +5,8 @@ guess can only hide too much.
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from typing import Any, Final
 
 from celery.utils.saferepr import saferepr
@@ -16,10 +17,11 @@ HEADER: Final = "concord_reprs"
 """Carries the substitutes to a task's retries, for which Celery computes its own texts."""
 _OPTIONS: Final = {"args": "argsrepr", "kwargs": "kwargsrepr"}
 _CELERYS_CHARS_MAX: Final = 1_024
-_PUNCTUATION: Final = re.compile(r"[()\[\],' ]")
-"""JSON turns tuples into lists, and all keys into strings."""
+_PUNCTUATION: Final = re.compile(r" at 0x[0-9a-f]+|[()\[\],' ]")
+"""JSON turns tuples into lists, and all keys into strings. An unpickled object moves in memory."""
 _SECRET_CHARS_MIN: Final = 3
 _DEPTH_MAX: Final = 50
+_TEXT_TYPES: Final = (str, bytes, bytearray)
 
 
 def texts(headers: Mapping[str, Any]) -> dict[str, str]:
@@ -55,7 +57,7 @@ def mask_hidden(text: str, call: Mapping[str, Any], shown: Mapping[str, str]) ->
     hidden = {
         form
         for name, substitute in shown.items()
-        for value in _leaves(call.get(name))
+        for value in _leaves(call.get(name), {})
         if len(value) >= _SECRET_CHARS_MIN and value not in substitute
         for form in (value, repr(value)[1:-1])
         if form in text
@@ -73,11 +75,19 @@ def _is_celerys_text(text: str, value: Any) -> bool:
     return any(_PUNCTUATION.sub("", own) == plain for own in texts)
 
 
-def _leaves(value: Any, depth: int = 0) -> Iterator[str]:
+def _leaves(value: Any, visited: dict[int, Any], depth: int = 0) -> Iterator[str]:
+    """Yield the texts in a value. A pickle can also have sets, objects and cycles."""
+    if value is None or isinstance(value, bool) or id(value) in visited or depth > _DEPTH_MAX:
+        return
+    visited[id(value)] = value
+    parts: Iterable[Any]
     if isinstance(value, Mapping):
-        value = list(value.values())
-    if isinstance(value, Sequence) and not isinstance(value, str | bytes):
-        for item in value if depth < _DEPTH_MAX else ():
-            yield from _leaves(item, depth + 1)
-    elif value is not None and not isinstance(value, bool):
+        parts = value.values()
+    elif isinstance(value, Sequence | AbstractSet) and not isinstance(value, _TEXT_TYPES):
+        parts = value
+    else:
         yield str(value)
+        fields = {} if callable(value) else getattr(value, "__dict__", {})
+        parts = [field for name, field in fields.items() if not name.startswith("_")]
+    for part in parts:
+        yield from _leaves(part, visited, depth + 1)

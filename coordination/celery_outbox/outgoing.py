@@ -4,7 +4,7 @@ import logging
 import math
 import secrets
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
@@ -14,6 +14,7 @@ from coordination.celery_outbox.core.row_header import HEADER, RowHeader
 from coordination.celery_outbox.core.second_copies import QueueConsumers, SecondCopy, TaskKind
 from coordination.connections import celery_broker, celery_strategies
 from coordination.connections.celery_broker import BrokerMessage
+from coordination.connections.celery_calls import SUCCESSORS_HEADER
 from coordination.connections.celery_messages import EncodedMessage
 from coordination.exceptions import CoordinationError
 
@@ -21,6 +22,9 @@ logger = logging.getLogger(__name__)
 
 OWN_STRATEGY_HEADER: Final = "concord_own_strategy"
 """A header of the stored message only. The sweeper may not have imported the task."""
+LOCK_KEY_HEADER: Final = "concord_lock_key"
+"""The key of a unique task's lock, which only the caller can compute from any arguments."""
+_UNPUBLISHED_HEADERS: Final = frozenset({OWN_STRATEGY_HEADER, LOCK_KEY_HEADER, SUCCESSORS_HEADER})
 
 
 @dataclass(slots=True, kw_only=True)
@@ -40,10 +44,11 @@ class OutgoingTask:
 
     def __post_init__(self) -> None:
         if celery_strategies.has_own_strategy(self.app, self.name):
-            headers = self.message.headers | {OWN_STRATEGY_HEADER: True}
-            self.message = replace(
-                self.message, options=self.message.options | {"headers": headers}
-            )
+            self.add_header(OWN_STRATEGY_HEADER, value=True)
+
+    def add_header(self, name: str, *, value: object) -> None:
+        """Add a header to the message that is stored."""
+        self.message = self.message.with_headers(self.message.headers | {name: value})
 
     @property
     def task_id(self) -> str:
@@ -73,9 +78,9 @@ class OutgoingTask:
     def copy(self, *, row_in: str | None) -> BrokerMessage:
         """Return a new copy of the message, which names its row in that database, if any."""
         message, extra = self.message, {}
-        if OWN_STRATEGY_HEADER in message.headers:
-            headers = {k: v for k, v in message.headers.items() if k != OWN_STRATEGY_HEADER}
-            message = replace(message, options=message.options | {"headers": headers})
+        if not _UNPUBLISHED_HEADERS.isdisjoint(message.headers):
+            headers = {k: v for k, v in message.headers.items() if k not in _UNPUBLISHED_HEADERS}
+            message = message.with_headers(headers)
         if row_in is not None and self.queue:
             row = RowHeader(conf.current().node, row_in, self.id, secrets.token_hex(16))
             extra[HEADER] = row_header.encode(row, message.headers)

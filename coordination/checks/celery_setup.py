@@ -120,7 +120,7 @@ def _check_json_is_accepted(app: Any, settings: Settings) -> Iterator[CheckMessa
     from coordination.connections import celery_serializers
 
     serves_calls = bool(settings.continuations or (settings.signing and settings.signing.callers))
-    if celery_serializers.accepts_json(app) or app.conf.task_always_eager:
+    if celery_serializers.accepts(app, "json") or app.conf.task_always_eager:
         return
     if celery_serializers.requires_signatures(app):
         if serves_calls or settings.participants or settings.peers:

@@ -1,13 +1,23 @@
-"""Reads the calls of tasks from a Celery message."""
+"""Reads the calls of tasks from a Celery message.
 
-import json as plain_json
+A stored body is only ever parsed as JSON, whatever its content type. A project's decoder may
+unpickle, import or query, so it runs only on a message that this process has just encoded.
+"""
+
+import json
 from collections.abc import Iterator
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kombu import compression, serialization
-from kombu.utils import json
 
+from coordination.connections import celery_json
 from coordination.connections.celery_messages import EncodedMessage
+
+SUCCESSORS_HEADER: Final = "concord_successors"
+"""The name and id of each successor, in a stored message whose body may not be JSON."""
+_KOMBUS_COMPRESSIONS: Final = frozenset(
+    f"application/{name}" for name in ("x-gzip", "x-bz2", "x-brotli", "x-lzma", "zstd")
+)
 
 
 class DecodedCall(NamedTuple):
@@ -24,14 +34,14 @@ class JsonCall(NamedTuple):
 
     plain: dict[str, Any]
     typed: dict[str, Any]
-    """With kombu's types, such as dates, as the task gets them."""
+    """With kombu's standard types, such as dates, as the task gets them."""
 
 
 def read_json_call(message: EncodedMessage) -> JsonCall | None:
     """Return the arguments of a stored message, or None unless its body is JSON."""
     try:
-        text = _json_text(message)
-        bodies = [] if text is None else [plain_json.loads(text), json.loads(text)]
+        text = _uncompressed(message)
+        bodies = [json.loads(text), celery_json.parse_stored(text)]
     except Exception:  # noqa: BLE001 - each codec has errors of its own
         return None
     calls = []
@@ -69,7 +79,8 @@ def read_calls(name: str, message: EncodedMessage) -> list[DecodedCall]:
         case {"args": args, "kwargs": kwargs} as embedded:  # protocol 1
             pass
         case _:
-            return [DecodedCall(name, message.task_id)]
+            noted = message.headers.get(SUCCESSORS_HEADER) or ()
+            return [DecodedCall(name, message.task_id), *(DecodedCall(*call) for call in noted)]
     return [DecodedCall(name, message.task_id, list(args), kwargs), *successors(embedded)]
 
 
@@ -79,17 +90,17 @@ def _decode(message: EncodedMessage) -> Any:
     try:
         if message.uncompressed:  # this process has encoded it
             return serialization.loads(message.uncompressed, kind, encoding, accept=[kind])
-        text = _json_text(message)
-        return None if text is None else json.loads(text)
+        return celery_json.parse_stored(_uncompressed(message))
     except Exception:  # noqa: BLE001 - each codec has errors of its own
         return None
 
 
-def _json_text(message: EncodedMessage) -> bytes | None:
-    if message.options["content_type"] != "application/json":
-        return None
-    method = message.headers.get("compression")
-    return bytes(compression.decompress(message.body, method)) if method else message.body
+def _uncompressed(message: EncodedMessage) -> bytes:
+    if not (method := message.headers.get("compression")):
+        return message.body
+    if method not in _KOMBUS_COMPRESSIONS:
+        raise ValueError(f"{method} is the project's own codec.")
+    return bytes(compression.decompress(message.body, method))
 
 
 def successors(options: Any) -> Iterator[DecodedCall]:

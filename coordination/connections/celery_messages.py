@@ -1,18 +1,18 @@
 """Celery's messages as bytes and options, which can be stored now and published later."""
 
 import math
-from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any, Final, Self
 
 from celery.result import task_join_will_block  # type: ignore[attr-defined]
 from kombu import Connection, Exchange, Queue, binding, compression, serialization
-from kombu.exceptions import EncodeError, OperationalError
+from kombu.exceptions import DecodeError, EncodeError, OperationalError, SerializerNotInstalled
 from kombu.utils import json
 
-from coordination.connections import celery_routes
+from coordination.connections import celery_json, celery_routes
 from coordination.connections.celery_bindings import FIRST_DELAY_EXCHANGE
 from coordination.connections.celery_broker import broker_of
 from coordination.connections.celery_deliveries import QUEUE_HEADER
@@ -60,7 +60,7 @@ class EncodedMessage:
     def load(cls, data: bytes) -> Self:
         """Reverse `dump`, without decoding the body. Raises ValueError."""
         head, _, body = data.partition(b"\n")
-        options, declared = json.loads(head)
+        options, declared = celery_json.parse_stored(head)
         return cls(body=body, options=options, declared=tuple(map(_load_entity, declared)))
 
     def dump(self) -> bytes:
@@ -79,6 +79,15 @@ class EncodedMessage:
         """The message's headers."""
         headers: dict[str, Any] = self.options["headers"]
         return headers
+
+    @property
+    def content_type(self) -> str:
+        """The media type of the body's serializer."""
+        return str(self.options["content_type"])
+
+    def with_headers(self, headers: Mapping[str, Any]) -> Self:
+        """Return the message with these headers instead of its own."""
+        return replace(self, options=self.options | {"headers": dict(headers)})
 
     @property
     def task_id(self) -> str:
@@ -206,25 +215,33 @@ def leads_to_broker(connection: Any, app: Any) -> bool:
     return is_same and _key_prefix(connection) == _key_prefix(own)
 
 
-def dump_result(value: Any, app: Any) -> bytes | None:
-    """Serialize a task's result as its backend would. Return None if that is impossible."""
-    try:
-        kind, encoding, data = serialization.dumps(value, app.conf.result_serializer)
-    except EncodeError:
+def dump_result(value: Any, serializers: Iterable[str]) -> bytes | None:
+    """Serialize a task's result with the first of these that can. Return None if none can."""
+    if isinstance(value, Iterator):  # an encoder would exhaust it before Celery gets it
         return None
-    return f"{kind} {encoding}\n".encode() + _to_bytes(data, encoding)
+    for serializer in serializers:
+        with suppress(EncodeError, SerializerNotInstalled, UnicodeError):
+            kind, encoding, data = serialization.dumps(value, serializer)
+            return f"{kind} {encoding}\n".encode() + _to_bytes(data, encoding)
+    return None
 
 
 def load_result(data: bytes, app: Any) -> Any:
-    """Reverse `dump_result`, if the app's result serializer has written the data."""
+    """Reverse `dump_result` in a worker. Raises ValueError, also if the app rejects its format."""
     head, _, body = data.partition(b"\n")
     kind, encoding = head.decode().rsplit(" ", 1)
-    accept = serialization.prepare_accept_content([app.conf.result_serializer])
-    return serialization.loads(body, kind, encoding, accept=accept)
+    try:
+        names = [app.conf.result_serializer, *app.conf.accept_content]
+        accept = serialization.prepare_accept_content(names)
+        return serialization.loads(body, kind, encoding, accept=accept)
+    except (DecodeError, SerializerNotInstalled) as error:
+        raise ValueError(f"{type(error).__name__} for the content type {kind}") from None
 
 
 def _to_bytes(data: str | bytes, encoding: str) -> bytes:
-    return data.encode(encoding) if isinstance(data, str) else bytes(data)
+    if not isinstance(data, str):
+        return bytes(data)
+    return data.encode("utf-8" if encoding == "binary" else encoding)
 
 
 def _key_prefix(connection: Any) -> object:

@@ -72,6 +72,11 @@ def divert(
     setattr(owner, name, method)
 
 
+def is_diverted(attribute: object) -> bool:
+    """Return whether an attribute of a result backend is a method that `divert` has set."""
+    return getattr(attribute, "__module__", None) == __name__
+
+
 def wrap_send_task(app: Any, wrapper: Callable[..., Any]) -> None:
     """Make `app.send_task(...)` call `wrapper(send_task, ...)`, once for each app."""
 

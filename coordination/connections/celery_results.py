@@ -1,5 +1,7 @@
 """Reads and changes the states of tasks in Celery's result backend."""
 
+import json
+import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
@@ -7,11 +9,15 @@ from celery import states
 from celery.backends.base import DisabledBackend
 from django.db import connections
 
+from coordination.connections import celery_patches
 from coordination.connections.celery_broker import BoundedCall, CallThreads
 
 T = TypeVar("T")
 
 _threads: Final = CallThreads()
+_HARMLESS_SERIALIZERS: Final = ("json", "msgpack", "yaml")
+_FIRST_STATUS: Final = re.compile(rb"status.{1,12}?([A-Z][A-Z_]{2,}|[a-z_]{3,})", re.DOTALL)
+"""The state is the first field of a result, and a pickle has both strings in plain text."""
 
 
 def is_shared(backend: Any) -> bool:
@@ -56,8 +62,37 @@ def _in_time(app: Any, call: Callable[[Any], T]) -> T:
 
     def work() -> T:
         try:
-            return call(app.backend)  # which is another in each thread
+            return call(_without_decoder(app.backend))  # which is another in each thread
         finally:
             connections.close_all()  # of django-celery-results
 
     return BoundedCall("Celery's result backend").run(work, threads=_threads)
+
+
+def _without_decoder(backend: Any) -> Any:
+    """Return a backend that reads states, but runs neither pickle nor the project's decoder.
+
+    Celery also reads a task's result before it overwrites it.
+    """
+    if backend.serializer in _HARMLESS_SERIALIZERS:
+        return backend
+    copy = object.__new__(type(backend))
+    # A diverted method is bound to the original.
+    shared = {
+        name: value
+        for name, value in vars(backend).items()
+        if not celery_patches.is_diverted(value)
+    }
+    vars(copy).update(shared, _cache={}, decode=lambda _: None, decode_result=_read_state)
+    return copy
+
+
+def _read_state(payload: bytes | str) -> dict[str, Any]:
+    """Return an encoded result without its value. An unreadable one counts as final, and stays."""
+    data = payload.encode() if isinstance(payload, str) else bytes(payload)
+    try:
+        state = json.loads(data)["status"]
+    except (ValueError, TypeError, KeyError):
+        found = _FIRST_STATUS.search(data)
+        state = found[1].decode() if found else states.SUCCESS
+    return {"status": state, "result": None}

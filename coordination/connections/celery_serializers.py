@@ -13,14 +13,14 @@ _SIGNED: Final = "auth"
 """The serializer of Celery's `setup_security()`."""
 
 
-def accepts_json(app: Any) -> bool:
-    """Return whether the app's workers accept Celery's own JSON."""
-    return _content_type("json") in map(_content_type, app.conf.accept_content)
+def accepts(app: Any, serializer: str) -> bool:
+    """Return whether the app's workers accept the messages of a serializer."""
+    return _content_type(serializer) in map(_content_type, app.conf.accept_content)
 
 
 def requires_signatures(app: Any) -> bool:
     """Return whether the app relies on Celery's message signing, which plain JSON would bypass."""
-    return _SIGNED in app.conf.accept_content and not accepts_json(app)
+    return _SIGNED in app.conf.accept_content and not accepts(app, "json")
 
 
 def pickles_among(accepted: Iterable[str]) -> list[str]:

@@ -29,18 +29,20 @@ def has_lock(task: Any) -> bool:
     return _is_instance(task, *_ONCE) or _is_instance(task, *_SINGLETON)
 
 
-def unlock_for(task: Any, task_id: str, args: Any, kwargs: Any, *, has_started: bool) -> Unlock:
-    """Return the function that releases the lock of a call of a task for which `has_lock` holds.
-
-    The key is computed now, because the caller may change the arguments later.
-    """
+def key_of(task: Any, args: Any, kwargs: Any) -> str:
+    """Return the key of the lock of a call of a task for which `has_lock` holds."""
     if _is_instance(task, *_SINGLETON):
-        return partial(
-            _unlock_singleton, task, task.generate_lock(task.name, args, kwargs), task_id
-        )
+        return str(task.generate_lock(task.name, args, kwargs))
+    return str(task.get_key(args, kwargs))
+
+
+def unlock_for(task: Any, task_id: str, key: str, *, has_started: bool) -> Unlock:
+    """Return the function that releases the lock of a call."""
+    if _is_instance(task, *_SINGLETON):
+        return partial(_unlock_singleton, task, key, task_id)
     if has_started and task.unlock_before_run():  # so a lock with this key is another call's
         return lambda: None
-    return partial(_unlock_once, task, task.get_key(args, kwargs))
+    return partial(_unlock_once, task, key)
 
 
 def find_task(app: Any, name: str) -> Any:

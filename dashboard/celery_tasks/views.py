@@ -8,7 +8,7 @@ from django.views.decorators.http import require_http_methods, require_safe
 
 from coordination import conf
 from coordination.celery_outbox.core.states import WITH_ERROR
-from coordination.celery_outbox.operator.arguments import read_arguments
+from coordination.celery_outbox.operator.arguments import read_arguments, undecoded_type
 
 from ..format.timestamps import now_ms
 from ..limits import BODY_CHARS
@@ -72,6 +72,7 @@ def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
         args=arguments and format_value(arguments.args),
         kwargs=arguments and format_value(arguments.kwargs),
         has_payload=stored is not None,
+        undecoded_type=stored and undecoded_type(stored),
         failures=failures,
         error=failures[0].error
         if failures and task.rows[0].state in WITH_ERROR

@@ -78,7 +78,7 @@ class OnceAttempt(InboxTransaction):
             self.keys, using=self.using, is_leftover=self._is_leftover
         )
         if claim is Claim.DONE:
-            self.outcome = results.load(self.key, app=self._task.app, using=self.using)
+            self.outcome = results.load(self.key, task=self._task, using=self.using)
         return claim
 
     def _work(self) -> bool:
@@ -107,7 +107,7 @@ class OnceAttempt(InboxTransaction):
             # A duplicate would begin in whichever schema an earlier task has left selected.
             self.key = record_keys.share(self.keys, using=self.using)
         if self.outcome.ignore is not None or results.is_wanted(self._task):
-            results.save(self.key, self.outcome, app=self._task.app, using=self.using)
+            results.save(self.key, self.outcome, task=self._task, using=self.using)
         if self.request.is_eager:  # it has no message that could return
             repository.shorten_in_session([self.key], using=self.using)
         # A replacement commits with the record, because a duplicate would not send it.

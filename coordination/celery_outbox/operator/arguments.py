@@ -40,6 +40,21 @@ def read_arguments(row: Any) -> CallArguments | None:
     return CallArguments(**values)
 
 
+def undecoded_type(row: Any) -> str | None:
+    """Return the content type of a row's body, if only the project's own code could decode it."""
+    # These import Celery.
+    from coordination.celery_outbox import payloads
+    from coordination.connections import celery_calls
+
+    try:
+        message = payloads.from_payload(row.payload or b"", row.id)
+    except (DecryptionFailed, ValueError, TypeError):
+        return None
+    if celery_calls.read_json_call(message) is not None:
+        return None
+    return ", ".join(filter(None, [message.content_type, message.headers.get("compression")]))
+
+
 def masked_line(row: Any) -> str | None:
     """Return a text such as `7, to="ann"`, which a viewer may see and search, or None."""
     if (arguments := read_arguments(row)) is None:

@@ -9,7 +9,7 @@ from django.db import connections, transaction
 
 from coordination.celery_outbox import payloads
 from coordination.celery_outbox.core.transitions import MessageEvent
-from coordination.celery_outbox.outgoing import OWN_STRATEGY_HEADER
+from coordination.celery_outbox.outgoing import LOCK_KEY_HEADER, OWN_STRATEGY_HEADER
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, allows
 from coordination.celery_outbox.sending import cancellations
@@ -119,29 +119,30 @@ def _locking_task(name: str) -> Any:
 def _read(row: _RowSummary, payload: bytes | None, reason: CancelReason) -> CancelledMessage | None:
     """Return what a discarded row has cancelled, or None if its message may still run."""
     calls = [DecodedCall(row.name, row.task_id)]
+    key: str | None = None
     try:
         if payload is not None:
             message = payloads.from_payload(payload, row.id)
             if reason == "discard" and OWN_STRATEGY_HEADER in message.headers:
                 return None
             calls = celery_calls.read_calls(row.name, message)
+            key = message.headers.get(LOCK_KEY_HEADER)
     except (DecryptionFailed, ValueError, TypeError, KeyError):
         pass
     if row.starts:  # a lost run may have sent its successors
         calls = calls[:1]
     unlock: Unlock | None = None
     if row.locking_task is not None:
-        unlock = partial(_unlock, row.locking_task, calls[0], has_started=bool(row.starts))
+        unlock = partial(_unlock, row.locking_task, calls[0], key, has_started=bool(row.starts))
     return CancelledMessage(name=row.name, read_calls=lambda: calls, unlock=unlock)
 
 
-def _unlock(task: Any, call: DecodedCall, *, has_started: bool) -> None:
-    if call.args is None:
-        raise ValueError("its arguments are not stored as readable JSON.")
-    unlock = celery_task_locks.unlock_for(
-        task, call.task_id, call.args, call.kwargs, has_started=has_started
-    )
-    unlock()
+def _unlock(task: Any, call: DecodedCall, key: str | None, *, has_started: bool) -> None:
+    if key is None:  # an earlier release or `send_task()` has saved the message
+        if call.args is None:
+            raise ValueError("its arguments are not stored as readable JSON.")
+        key = celery_task_locks.key_of(task, call.args, call.kwargs)
+    celery_task_locks.unlock_for(task, call.task_id, key, has_started=has_started)()
 
 
 def _after_commit(using: str, call: Callable[[], None]) -> None:

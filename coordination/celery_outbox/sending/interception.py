@@ -19,19 +19,19 @@ from coordination.celery_outbox import hidden_arguments
 from coordination.celery_outbox.core import patterns
 from coordination.celery_outbox.core.row_header import HEADER
 from coordination.celery_outbox.message_runs import current_run
-from coordination.celery_outbox.outgoing import OutgoingTask
+from coordination.celery_outbox.outgoing import LOCK_KEY_HEADER, OutgoingTask
 from coordination.celery_outbox.sending import autocommit, cancellations, transactions
 from coordination.celery_outbox.sending.uncommitted import CalledTask
 from coordination.celery_support import application, sending
 from coordination.celery_support.default_routes import TASK_PREFIX
 from coordination.connections import (
+    celery_calls,
     celery_messages,
     celery_patches,
     celery_task_locks,
     thread_pools,
 )
 from coordination.connections.celery_messages import RecordingProducer
-from coordination.connections.celery_task_locks import Unlock
 from coordination.connections.django_db import atomic_blocks, testcase
 from coordination.connections.django_db.async_connection_thread import outside_event_loop
 from coordination.runtime import testmode
@@ -84,8 +84,9 @@ def _send_task(app: Any, send_task: Callable[..., Any], name: str, *args: Any, *
         message = producer.task.with_reply_queue(app)
         queue = message.only_queue(app)
         task = CalledTask(app=app, name=name, message=message, queue=queue, event=producer.event)
+        _note_lock(task, options)
+        _note_successors(task, options)
         if using is not None:
-            task.unlock = _unlock_of(task, options)
             task.is_from_receiver = cancellations.is_in_receiver()
         _hand_over(task, using)
     return result
@@ -100,15 +101,23 @@ def _substitutes_of_retry(app: Any, name: str, options: Mapping[str, Any]) -> di
     return hidden_arguments.substitutes(request, request)
 
 
-def _unlock_of(task: OutgoingTask, options: Mapping[str, Any]) -> Unlock | None:
+def _note_lock(task: CalledTask, options: Mapping[str, Any]) -> None:
     task_class = options.get("task_type")  # only `apply_async()` passes it, and acquires a lock
     if celery_task_locks.has_lock(task_class):
-        args, kwargs = options.get("args"), options.get("kwargs")
         with suppress(Exception):  # the library has then computed no key from these arguments
-            return celery_task_locks.unlock_for(
-                task_class, task.task_id, args, kwargs, has_started=False
+            key = celery_task_locks.key_of(task_class, options.get("args"), options.get("kwargs"))
+            task.add_header(LOCK_KEY_HEADER, value=key)
+            task.unlock = celery_task_locks.unlock_for(
+                task_class, task.task_id, key, has_started=False
             )
-    return None
+
+
+def _note_successors(task: OutgoingTask, options: Mapping[str, Any]) -> None:
+    """Let a discard cancel the rest of a chain, although it may not decode the body."""
+    if task.message.content_type != "application/json" and (
+        calls := [(call.name, call.task_id) for call in celery_calls.successors(options)]
+    ):
+        task.add_header(celery_calls.SUCCESSORS_HEADER, value=calls)
 
 
 def _in_callers_transaction(call: Callable[[], T]) -> T:

@@ -4,6 +4,7 @@ import hashlib
 import hmac
 import json
 import pickle
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 import pytest
@@ -35,7 +36,7 @@ class _Encoder(kombu_json.JSONEncoder):
     def default(self, o):
         if isinstance(o, Traced):
             return {"__shop_type__": o.label}
-        return sorted(o) if isinstance(o, set) else super().default(o)
+        return sorted(o) if isinstance(o, set | Iterator) else super().default(o)
 
 
 def _decode_object(data):

@@ -1,6 +1,5 @@
 """The pages of Celery tasks, in the dashboard and the admin."""
 
-import pickle
 import re
 
 import pytest
@@ -10,12 +9,13 @@ from coordination.admin_base import windows
 from coordination.audit.tables import AuditEntry
 from coordination.celery_outbox.stored_failures import StoredFailure
 from dashboard.lists import pagination
+from tests.support.celery_outbox.serializers import OWN_JSON, SEALED, Traced, own_serializers
 from tests.support.celery_rows import celery_outbox, states, store_messages
 from tests.support.dashboard.task_results import task_operator
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
 
-__all__ = ["celery_outbox"]
+__all__ = ["celery_outbox", "own_serializers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 REASON = "see incident OPS-4410"
@@ -135,14 +135,29 @@ def test_a_failed_task_is_sent_again_only_with_its_arguments(client, settings):
     assert [(row.state, row.retries) for row in task.rows] == [("saved", 0), ("retried", 3)]
 
 
-def test_a_pickled_body_is_not_loaded(client, monkeypatch):
-    (row,) = store_messages("held", serializer="pickle", call=SECRET_CALL)
-    monkeypatch.setattr(pickle, "load", None)
+@pytest.mark.parametrize("serializer", ["pickle", SEALED, OWN_JSON])
+def test_no_page_runs_a_sites_decoder(client, own_serializers, serializer):
+    call = ([Traced("order")], {"password": "hunter2"})
+    headers = {"argsrepr": repr(call[0])}
+    (row,) = store_messages("held", serializer=serializer, call=call, headers=headers)
+    detail = f"/celery-tasks/{row.task_id}/"
 
-    for address in (f"/celery-tasks/{row.task_id}/", f"{ADMIN}{row.pk}/change/"):
+    for address in (detail, "/celery-tasks/?q=order", ADMIN, f"{ADMIN}{row.pk}/change/"):
         page = client.get(address)
-        assert page.status_code == 200
-        assert not re.search(r"\b4711\b|hunter2", page.text)
+        assert "Traced(label=" in page.text, address
+        assert "hunter2" not in page.text
+
+    assert ("Only a worker decodes" in client.get(detail).text) == (serializer != OWN_JSON)
+    assert own_serializers == []
+
+
+def test_page_says_why_it_has_no_text_for_a_pickled_body(client):
+    (row,) = store_messages("held", serializer="pickle", call=SECRET_CALL)
+
+    page = client.get(f"/celery-tasks/{row.task_id}/").text
+
+    assert "this message (application/x-python-serialize)" in page
+    assert not re.search(r"\b4711\b|hunter2|ENCRYPTION", page)
 
 
 def test_an_action_changes_the_confirmed_tasks_of_a_filter(client):

@@ -3,13 +3,18 @@
 The queues are named after the service's NODE setting, as in `NODE.call`.
 """
 
+import logging
+import os
 from typing import Any, Final
 
+from celery import current_app
 from celery.app.routes import Router
-from celery.signals import celeryd_after_setup
+from celery.signals import celeryd_after_setup, worker_process_init
 
 from coordination import conf
-from coordination.connections import celery_patches
+from coordination.connections import celery_patches, celery_serializers
+
+logger = logging.getLogger(__name__)
 
 TASK_PREFIX: Final = "coordination."
 RUN_GRANTED_TASK: Final = "coordination.lock.run_granted"
@@ -62,13 +67,36 @@ def foreign_queue(app: Any) -> str | None:
 
 
 @celeryd_after_setup.connect(dispatch_uid=__name__)
-def _follow_rerouted_tasks(instance: Any, **_: Any) -> None:
+def _prepare_worker(instance: Any, **_: Any) -> None:
+    """Make sure that a worker takes Concord's tasks, which are JSON, only if it can run them."""
+    app = instance.app
+    if celery_serializers.accepts(app, "json"):
+        _follow_rerouted_tasks(app)
+    elif own_queues().isdisjoint(app.amqp.queues.consume_from):
+        return
+    elif celery_serializers.may_require_signatures(app):
+        logger.warning(
+            "This worker will reject Concord's Celery tasks, which are JSON, because it may "
+            "require signed messages. Add 'json' to CELERY_ACCEPT_CONTENT if you need them."
+        )
+    else:
+        celery_serializers.accept_json(app)
+
+
+@worker_process_init.connect(dispatch_uid=__name__)
+def _prepare_spawned_process(**_: Any) -> None:
+    """Accept JSON in a new interpreter, which gets only what the main process has accepted."""
+    is_spawned = "FORKED_BY_MULTIPROCESSING" in os.environ
+    if is_spawned and not celery_serializers.accepts(current_app, "json"):
+        celery_serializers.accept_json(current_app)
+
+
+def _follow_rerouted_tasks(app: Any) -> None:
     """Make a worker that consumes Celery's default queue also consume Concord's `call` queue.
 
     `DefaultRoute` sends Concord's tasks to `<NODE setting>.call` instead of the default queue. If
     this is the project's only worker, those tasks would otherwise never run.
     """
-    app = instance.app
     queues, routes = app.amqp.queues, list(app.amqp.routes)
     if not routes or not isinstance(routes[-1], DefaultRoute):
         return

@@ -116,17 +116,18 @@ def _check_pickle(app: Any) -> Iterator[CheckMessage]:
 
 def _check_json_is_accepted(app: Any, settings: Settings) -> Iterator[CheckMessage]:
     """Report a project that needs Concord's tasks, if their workers would reject them."""
-    from coordination.celery_support import default_routes
+    from coordination.celery_support import application, default_routes
     from coordination.connections import celery_serializers
 
     serves_calls = bool(settings.continuations or (settings.signing and settings.signing.callers))
     if celery_serializers.accepts(app, "json") or app.conf.task_always_eager:
         return
-    if celery_serializers.requires_signatures(app):
-        if serves_calls or settings.participants or settings.peers:
+    if celery_serializers.may_require_signatures(app):
+        recovers = settings.atomic_databases and application.has_broker()
+        if serves_calls or recovers or settings.participants or settings.peers:
             yield Error(
-                "Celery accepts only messages that its serializer 'auth' has signed, but this "
-                "project needs Concord's Celery tasks, which are JSON.",
+                f"Celery accepts only {sorted(app.conf.accept_content)}, which may sign its "
+                "messages, but this project needs Concord's Celery tasks, which are JSON.",
                 hint="Add 'json' to CELERY_ACCEPT_CONTENT. That also admits unsigned calls of "
                 "your own tasks. COORDINATION['SIGNING'] signs those of Concord's.",
                 id="concord.E011",

@@ -1,16 +1,22 @@
-"""Classifies the serializers that a Celery app accepts, without decoding anything."""
+"""Classifies the serializers that a Celery app accepts, and lets its workers accept JSON."""
 
+import json
 import pickle
 import re
 from collections.abc import Iterable
 from typing import Any, Final
 
+from celery.app import trace
 from kombu import serialization
+
+from coordination.connections import celery_compat
 
 _PICKLE_NAMES: Final = re.compile("pickle|dill|python-serialize", re.IGNORECASE)
 _SAMPLE: Final = "concord"
-_SIGNED: Final = "auth"
-"""The serializer of Celery's `setup_security()`."""
+_SAMPLE_PICKLES: Final = tuple(
+    pickle.dumps(_SAMPLE, protocol) for protocol in range(pickle.HIGHEST_PROTOCOL + 1)
+)
+_UNSIGNED_TYPES: Final = frozenset({"application/x-msgpack", "application/x-yaml"})
 
 
 def accepts(app: Any, serializer: str) -> bool:
@@ -18,9 +24,16 @@ def accepts(app: Any, serializer: str) -> bool:
     return _content_type(serializer) in map(_content_type, app.conf.accept_content)
 
 
-def requires_signatures(app: Any) -> bool:
-    """Return whether the app relies on Celery's message signing, which plain JSON would bypass."""
-    return _SIGNED in app.conf.accept_content and not accepts(app, "json")
+def may_require_signatures(app: Any) -> bool:
+    """Return whether each serializer that the app accepts may sign, which JSON would bypass."""
+    return not any(map(_is_unsigned, app.conf.accept_content))
+
+
+def accept_json(app: Any) -> None:
+    """Make this process of a worker accept JSON too. Call it before the first message."""
+    celery_compat.override(app, "accept_content", [*app.conf.accept_content, "json"])
+    if localized := vars(trace)["_localized"]:  # the pool's copy of the setting
+        localized[1].add(_content_type("json"))
 
 
 def pickles_among(accepted: Iterable[str]) -> list[str]:
@@ -32,14 +45,26 @@ def _content_type(name: str) -> str:
     return str(serialization.registry.name_to_type.get(name, name))
 
 
-def _is_pickle(name: str) -> bool:
-    kind = _content_type(name)
-    serializer = serialization.registry.type_to_name.get(kind, name)
-    if _PICKLE_NAMES.search(f"{serializer} {kind}"):
-        return True
+def _serializer(name: str) -> str:
+    return str(serialization.registry.type_to_name.get(_content_type(name), name))
+
+
+def _encode_sample(name: str) -> bytes:
     try:
-        data = serialization.dumps(_SAMPLE, serializer)[2]
+        data = serialization.dumps(_SAMPLE, _serializer(name))[2]
+        return data.encode() if isinstance(data, str) else bytes(data)
     except Exception:  # noqa: BLE001 - it may be registered later, or need a key
-        return False
-    pickles = (pickle.dumps(_SAMPLE, protocol) for protocol in range(pickle.HIGHEST_PROTOCOL + 1))
-    return isinstance(data, bytes) and any(sample in data for sample in pickles)
+        return b""
+
+
+def _is_pickle(name: str) -> bool:
+    if _PICKLE_NAMES.search(f"{_serializer(name)} {_content_type(name)}"):
+        return True
+    data = _encode_sample(name)
+    return any(sample in data for sample in _SAMPLE_PICKLES)
+
+
+def _is_unsigned(name: str) -> bool:
+    if _content_type(name) in _UNSIGNED_TYPES:
+        return True
+    return _encode_sample(name).strip() in (json.dumps(_SAMPLE).encode(), *_SAMPLE_PICKLES)

@@ -260,6 +260,7 @@ def test_other_serializers_draw_no_message(settings, set_celery, accepted):
     assert _check_ids(checks.check_celery) == []
 
 
+@pytest.mark.usefixtures("own_serializers")
 def test_e011_concords_tasks_are_needed_but_only_signed_messages_are_accepted(settings, set_celery):
     settings.COORDINATION = {"NODE": "bank", "PARTICIPANTS": {"*": "bank"}}
     set_celery("accept_content", [OWN_JSON])
@@ -268,7 +269,11 @@ def test_e011_concords_tasks_are_needed_but_only_signed_messages_are_accepted(se
     set_celery("accept_content", ["auth"])
     assert _check_ids(checks.check_celery) == ["E011"]
 
+    set_celery("accept_content", [SEALED])
+    assert sorted(_check_ids(checks.check_celery)) == ["E011", "W011"]
 
+
+@pytest.mark.usefixtures("own_serializers")
 def test_e011_concords_tasks_are_needed_but_routed_to_workers_that_reject_json(
     settings, set_celery, monkeypatch
 ):

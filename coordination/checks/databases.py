@@ -49,7 +49,7 @@ def _needs_coordinator(settings: Settings) -> bool:
     return bool(
         "TRANSACTIONS" in settings.given
         or settings.participants
-        or _participants_by_alias()
+        or participants_by_alias()
         or any(getattr(config, "is_concord_dashboard", False) for config in apps.get_app_configs())
     )
 
@@ -68,7 +68,7 @@ def check_durable_databases(settings: Settings) -> Iterator[CheckMessage]:
 @with_settings
 def check_participants(settings: Settings) -> Iterator[CheckMessage]:
     """Check that each participant's database alias exists and supports the participant's mode."""
-    for alias, participants in sorted(_participants_by_alias().items()):
+    for alias, participants in sorted(participants_by_alias().items()):
         names = ", ".join(sorted(participant.name for participant in participants))
         if alias not in django_settings.DATABASES:
             message = unknown_message("database", alias, django_settings.DATABASES)
@@ -107,7 +107,7 @@ def check_last_resources(settings: Settings) -> Iterator[CheckMessage]:
     where = settings.transactions.register
     last_resources = [
         participant.name
-        for participants in _participants_by_alias().values()
+        for participants in participants_by_alias().values()
         for participant in participants
         if participant.mode == "saga" and participant.cancel is None
     ]
@@ -193,11 +193,12 @@ def _has_only_blocks(alias: str) -> bool:
     """Return whether `alias` is in ATOMIC_DATABASES, in a project without participants."""
     settings = conf.current()
     return alias in settings.atomic_databases and not (
-        settings.participants or settings.http_participants or _participants_by_alias()
+        settings.participants or settings.http_participants or participants_by_alias()
     )
 
 
-def _participants_by_alias() -> dict[str, list[Any]]:
+def participants_by_alias() -> dict[str, list[Any]]:
+    """Return the registered participants of each database."""
     from coordination.transactions.participants.registry import participants_by_alias
 
     return participants_by_alias()

@@ -1,15 +1,18 @@
 """System checks for consumers and periodic tasks."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from django.core import checks
 from django.core.checks import CheckMessage, Error, register
 from django.db import DEFAULT_DB_ALIAS, connections
 
+from coordination.checks.databases import participants_by_alias
 from coordination.checks.registration import TAG, with_settings
-from coordination.connections.backend_settings import task_entries
-from coordination.connections.django_db.introspection import defers_write_lock
+from coordination.connections.backend_settings import cache_aliases, task_entries
+from coordination.connections.django_db.database import is_postgresql
+from coordination.connections.django_db.introspection import defers_write_lock, writable_aliases
 from coordination.django_tasks.schedule.declarations import PeriodicTask, periodic_tasks
+from coordination.doctor.broker import celery_app
 from coordination.kernel.settings.values import DATABASE, Settings
 from coordination.queues.app_modules import CONSUMER_MODULES, TASK_MODULES
 
@@ -91,20 +94,45 @@ def check_skipped_modules(settings: Settings) -> Iterator[CheckMessage]:
 @register(TAG)
 @with_settings
 def check_sqlite_transaction_mode(settings: Settings) -> Iterator[CheckMessage]:
-    """Warn (W162) if workers write to a SQLite database whose transactions cannot wait for them."""
-    aliases = {DEFAULT_DB_ALIAS, *settings.atomic_databases}
-    aliases |= {store.using for store in settings.stores.values() if store.backend == DATABASE}
-    deferred = [alias for alias in connections if alias in aliases and defers_write_lock(alias)]
-    if not deferred or not _has_workers():
-        return
+    """Warn (W162) if Concord writes to a SQLite database whose transactions cannot wait for it."""
+    deferred = [alias for alias in writable_aliases() if defers_write_lock(alias)]
+    writers = list(_background_writers(settings)) if deferred else []
     for alias in deferred:
-        yield checks.Warning(
-            f"The SQLite database {alias!r} uses deferred transactions. While a task or consumer "
-            "runs, an atomic() block that reads and then writes can fail: 'database is locked'.",
-            hint=f"Add 'transaction_mode': 'IMMEDIATE' to DATABASES[{alias!r}]['OPTIONS'].",
-            id="concord.W162",
-        )
+        if names := [name for name, aliases in writers if alias in aliases]:
+            yield checks.Warning(
+                f"The SQLite database {alias!r} uses deferred transactions, and Concord writes to "
+                f"it in the background, for {', '.join(names)}. Your own atomic() blocks that read "
+                "and then write can therefore fail: 'database is locked'.",
+                hint=f"Add 'transaction_mode': 'IMMEDIATE' to DATABASES[{alias!r}]['OPTIONS'].",
+                id="concord.W162",
+            )
 
 
-def _has_workers() -> bool:
-    return bool(task_entries()) or CONSUMER_MODULES.mention_decorator()
+def _background_writers(settings: Settings) -> Iterator[tuple[str, Collection[str]]]:
+    """Yield each feature in use that writes outside the caller's thread, and its databases.
+
+    The observer and the heartbeats never write to SQLite, and a beat's reports wait for the option.
+    """
+    if settings.celery_outbox:
+        from coordination.celery_outbox.operator.databases import needs_table
+
+        yield "the Celery outbox", [alias for alias in connections if needs_table(alias)]
+    usual = {DEFAULT_DB_ALIAS, *settings.atomic_databases}
+    usual |= {store.using for store in settings.stores.values() if store.backend == DATABASE}
+    in_use = {
+        "tasks": task_entries(),
+        "consumers": CONSUMER_MODULES.mention_decorator(),
+        "@once": TASK_MODULES.mention("@once", "@coordination.once"),
+        "a write-back cache": cache_aliases("WriteBackCache"),
+        "the shared beat scheduler": _has_shared_beat(),
+        "the Celery API": settings.continuations or (settings.signing and settings.signing.callers),
+    }
+    yield from ((name, usual) for name, is_used in in_use.items() if is_used)
+    coordinator = settings.transactions.using
+    if coordinator in connections and is_postgresql(coordinator):
+        yield "distributed transactions", {*settings.atomic_databases, *participants_by_alias()}
+
+
+def _has_shared_beat() -> bool:
+    app = celery_app()
+    return app is not None and "coordination." in str(app.conf.beat_scheduler)

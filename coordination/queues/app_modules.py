@@ -70,9 +70,12 @@ class AppModules:
 
     def mention_decorator(self) -> bool:
         """Return whether any of the modules seems to use the decorator, without importing it."""
-        return any(
-            _mention_concord(_files_of(name), f"{self._decorator}(") for name in self._names()
-        )
+        return self.mention(f"{self._decorator}(")
+
+    def mention(self, *words: str) -> bool:
+        """Return whether a source file of the modules names Concord and one of these words."""
+        files = [path for name in self._names() for path in _files_of(name)]
+        return any(_mention_concord(files, word) for word in words)
 
     def _names(self) -> list[str]:
         installed = apps.get_app_configs() if apps.models_ready else ()

@@ -29,6 +29,19 @@ _WITHOUT_EVIDENCE: Final = (
     "Up to 100 messages that vanish from a queue are therefore sent again once, which also undoes "
     "a small purge behind Celery's back. More are held for an operator."
 )
+_OTHER_BROKER: Final = f"""\
+With CELERY_OUTBOX, it gets:
+- Tasks commit with their transaction, and are published after a crash or an outage.
+- @once, a record of each run, and Send again for a failed task.
+- If a worker dies, its task runs again with @once or acks_late, and is otherwise shown as lost.
+It does not get:
+- A sign that the broker has lost data. {_WITHOUT_EVIDENCE}
+- A sure queue length. If the transport counts too few, waiting tasks seem to have vanished.
+- A confirm of each publish. A message counts as sent once the transport has returned.
+- A mark on redeliveries. A duplicate of an acks_late task that is running or has failed starts.
+- Workers' reports while the database is down. A running task may then be repeated or shown as lost.
+- A search for workers without Concord. A task that one takes from your queue may run twice.
+- Concord's Celery workers on demand. `concord run` starts them at once."""
 
 
 def probe_routes(app: Any) -> Probe:
@@ -51,22 +64,29 @@ def probe_routes(app: Any) -> Probe:
 
 
 def probe_evidence(app: Any) -> Probe:
-    """Say why a loss of the broker's data would not show. The detail is empty if it would."""
+    """Say why a loss of the broker's data would not show. The detail is empty if it would.
+
+    For a broker other than Redis and RabbitMQ, list all that it gets and lacks, without any I/O.
+    """
     from coordination.connections import celery_markers
     from coordination.connections.celery_broker import Broker
 
-    name = celery_markers.name_for(conf.current().node)
     template = app.connection_for_write()
+    kind = template.get_transport_cls().driver_type
+    if kind not in ("redis", "amqp"):
+        heading = f"the transport {template.transport_cls!r} is neither Redis nor RabbitMQ"
+        return _note(EVIDENCE, [heading, _OTHER_BROKER])
+    if not conf.current().celery_outbox:
+        return _note(EVIDENCE, [])
+    name = celery_markers.name_for(conf.current().node)
     with closing(Broker(template)) as broker:
         marker = broker.read(partial(celery_markers.inspect, name=name), timeout_s=CONNECT_S)
     if marker is not None and marker.evictions is not None:
         return _note(EVIDENCE, [])
     if marker is not None:
         cause = "Redis refuses INFO, or leaves out maxmemory_policy."
-    elif template.transport.driver_type == "amqp":
-        cause = f"RabbitMQ's user may not create the queue {name}."
     else:
-        cause = "Only Redis and RabbitMQ can hold Concord's marker."
+        cause = f"RabbitMQ's user may not create the queue {name}."
     return _note(
         EVIDENCE, ["the broker can lose messages without a sign", cause, _WITHOUT_EVIDENCE]
     )

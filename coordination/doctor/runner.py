@@ -40,8 +40,9 @@ def probe_all(*, deadline_ms: int) -> list[Probe]:
     for alias in conf.current().stores:
         optional[f"nodes {alias}"] = _bind(neighbours.probe, alias)
         optional[f"queues {alias}"] = _bind(queue_options.probe, alias)
-    if conf.current().celery_outbox and (app := broker.celery_app()) is not None:
-        optional[celery_outbox.ROUTES] = _bind(celery_outbox.probe_routes, app)
+    if (app := broker.celery_app()) is not None:
+        if conf.current().celery_outbox:
+            optional[celery_outbox.ROUTES] = _bind(celery_outbox.probe_routes, app)
         optional[celery_outbox.EVIDENCE] = _bind(celery_outbox.probe_evidence, app)
     probes = run_probes(_configured_probes() | optional, deadline_ms=deadline_ms)
     # A store's own probe reports its failure.

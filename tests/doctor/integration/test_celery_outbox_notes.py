@@ -1,6 +1,7 @@
 """The doctor's notes on the routes and brokers on which the Celery outbox gives less."""
 
 import json
+import re
 import secrets
 
 import pytest
@@ -12,6 +13,7 @@ from coordination.doctor import celery_outbox, report
 from tests.support.celery_outbox.site import celery_site
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.rabbitmq_node import Node
+from tests.support.supervisor.projects import UserProject
 
 TOPIC = Exchange("topics", "topic")
 
@@ -96,8 +98,57 @@ def test_redis_without_info_is_named(tmp_path, options, is_hidden):
     assert "Redis refuses INFO" in detail if is_hidden else detail == ""
 
 
-def test_another_kind_of_broker_is_named():
-    assert "Only Redis and RabbitMQ" in celery_outbox.probe_evidence(create_app("memory://")).detail
+def test_another_kind_of_broker_is_told_what_it_gets_and_what_not():
+    detail = celery_outbox.probe_evidence(create_app("memory://")).detail
+
+    gets, _, lacks = detail.partition("It does not get")
+    assert "'memory' is neither Redis nor RabbitMQ" in gets
+    assert all(text in gets for text in ("commit with their transaction", "@once"))
+    assert all(text in lacks for text in ("Up to 100", "confirm", "acks_late", "without Concord"))
+
+
+@pytest.mark.slow
+def test_command_names_another_kind_of_broker_before_the_outbox_is_on(tmp_path):
+    project = UserProject(tmp_path, "CELERY_BROKER_URL = 'memory://'")
+    assert project.manage("migrate").returncode == 0
+
+    doctor = project.manage("concord", "doctor")
+
+    assert doctor.returncode == 0, doctor.stdout
+    assert re.search("note +broker evidence +the transport 'memory'", doctor.stdout)
+
+
+def test_redis_and_rabbitmq_have_no_note_without_the_outbox(settings):
+    settings.COORDINATION = settings.COORDINATION | {"CELERY_OUTBOX": False}
+
+    assert celery_outbox.probe_evidence(create_app()).detail == ""
+
+
+@pytest.mark.slow
+def test_another_kind_of_broker_gets_what_the_note_says(request):
+    folders = {"data_folder_in": ".", "data_folder_out": "."}
+    options = {"CELERY_BROKER_URL": "filesystem://", "CELERY_BROKER_TRANSPORT_OPTIONS": folders}
+    with celery_site(request, "redis") as site:  # whose Redis stays unused
+        site.call = site.caller(**options)
+        site.sweeper(**options)
+        worker = site.worker("celery", **options).ready()
+        site.send("atomic", "crashed", "celery", crashes=1)
+        site.wait(lambda: site.hurry("celery") or site.effects("crashed"))
+        site.settled("celery")
+        worker.stop()
+
+        site.send("plain", "vanished", "celery")
+        (message,) = site.wait(lambda: [*site.folder.glob("*.celery.msg")])
+        message.unlink()
+        site.worker("celery", **options).ready()
+
+        site.wait(lambda: site.hurry("celery") or site.effects("vanished"))
+        assert site.settled("celery", "task, state, sends") == {
+            ("once", "succeeded", 2): 1,
+            ("plain", "succeeded", 2): 1,
+        }
+        assert site.rows("celery", "task, reason")["plain", "broker_hidden"] == 1
+        assert (site.effects("crashed"), site.effects("vanished")) == (1, 1)
 
 
 @pytest.mark.slow

@@ -128,6 +128,7 @@ def commit_is_intercepted(using: str) -> bool:
 # Statements
 
 _error_listeners: list[Callable[[Any, Exception], None]] = []
+_statement_checks: list[Callable[[Any, object], None]] = []
 
 
 def run_unlogged(connection: Any, call: Callable[..., Any], *args: Any) -> Any:
@@ -180,11 +181,18 @@ def before_each_statement(check: Callable[[Any, object], None]) -> None:
 
     `execute_wrapper()` covers one thread's connection, but async code queries in another thread.
     """
+    _statement_checks.append(check)
+    _wrap_statements()
+
+
+@cache
+def _wrap_statements() -> None:
     execute = CursorWrapper._execute_with_wrappers  # type: ignore[attr-defined]
 
     @wraps(execute)
     def checked(cursor: CursorWrapper, sql: object, *args: Any, **kwargs: Any) -> Any:
-        check(cursor.db, sql)
+        for check in _statement_checks:
+            check(cursor.db, sql)
         return execute(cursor, sql, *args, **kwargs)
 
     CursorWrapper._execute_with_wrappers = checked  # type: ignore[attr-defined]
@@ -192,7 +200,8 @@ def before_each_statement(check: Callable[[Any, object], None]) -> None:
 
     @wraps(callproc)
     def checked_call(cursor: CursorWrapper, *args: Any, **kwargs: Any) -> Any:
-        check(cursor.db, None)
+        for check in _statement_checks:
+            check(cursor.db, None)
         return callproc(cursor, *args, **kwargs)
 
     CursorWrapper.callproc = checked_call  # type: ignore[method-assign,assignment]

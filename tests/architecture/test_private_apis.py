@@ -119,7 +119,7 @@ OF_PYTHON = {
     "_thread:RLock": "_is_owned",
     "asyncio": "_get_running_loop _set_running_loop",
     "atexit": "_clear _run_exitfuncs",
-    "importlib._bootstrap": "_module_locks",
+    "importlib._bootstrap": "_handle_fromlist _module_locks",
     "logging": "_handlerList",
     "logging.handlers:QueueListener": "self._thread",
     "multiprocessing.process": "_children",

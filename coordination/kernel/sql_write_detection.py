@@ -2,14 +2,17 @@
 
 import re
 
-_LITERALS_AND_COMMENTS = re.compile(
-    r"""'(?:[^']|'')*' | "(?:[^"]|"")*" | `[^`]*` | --[^\n]* | /\*.*?\*/""",
-    re.DOTALL | re.VERBOSE,
-)
+from coordination.kernel import sql_lexer
+
+_QUOTED_NAME = re.compile(r'"[\w$]*"')
 _FIRST_KEYWORD = re.compile(r"[\s(]*([a-z]+)", re.IGNORECASE)
 _EMBEDDED_WRITE = re.compile(
-    r"(?<![.\w])(?:UPDATE|(?:INSERT|MERGE)\s+INTO|DELETE\s+FROM|FOR\s+(?:KEY\s+)?SHARE)\b",
-    re.IGNORECASE,
+    r"""
+    (?<![.\w$])
+    (?: UPDATE | INTO (?!\s*@) | DELETE\s+FROM | (?<!SHOW\s)CREATE | FOR\s+(?:KEY\s+)?SHARE )
+    (?![\w$])
+    """,
+    re.IGNORECASE | re.VERBOSE,
 )
 _COMMON_WRITES = frozenset({"insert", "update", "delete"})
 _LOCKING = _COMMON_WRITES | {"merge", "lock"}
@@ -29,14 +32,14 @@ Such a statement still counts as a write if it embeds one or locks rows, as `WIT
 """
 
 
-def writes(text: str) -> bool:
+def writes(text: str, vendor: str = sql_lexer.POSTGRESQL) -> bool:
     """Return whether the SQL changes or locks rows. Writes inside called functions are not seen.
 
     A statement with an unknown first keyword counts as a write.
     """
     if _first_keyword(text) in _COMMON_WRITES:
         return True  # skip scanning a statement that may be long
-    bare = _LITERALS_AND_COMMENTS.sub(" ", text)
+    bare = _QUOTED_NAME.sub(" ", sql_lexer.split(text, vendor).code)
     keywords = (_first_keyword(statement) for statement in bare.split(";"))
     return _EMBEDDED_WRITE.search(bare) is not None or any(
         keyword and keyword not in READS for keyword in keywords
@@ -67,7 +70,7 @@ def precedes_snapshot(text: str) -> bool:
 
 
 def _keywords(text: str) -> list[str]:
-    statements = _LITERALS_AND_COMMENTS.sub(" ", text).split(";")
+    statements = sql_lexer.split(text).code.split(";")
     return [keyword for statement in statements if (keyword := _first_keyword(statement))]
 
 

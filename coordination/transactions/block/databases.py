@@ -232,7 +232,8 @@ class BlockDatabase:
             self.inspector.watch(sql)
             writes = sql.startswith(("INSERT", "UPDATE", "DELETE"))  # only a hint here
         else:
-            writes = self.written_depth < self.depth and sql_write_detection.writes(sql)
+            vendor = self.connection.vendor
+            writes = self.written_depth < self.depth and sql_write_detection.writes(sql, vendor)
         if writes:
             self.written_depth = len(self._exits)
 

@@ -153,7 +153,7 @@ class _WriteGuard:
             not self.finished
             # A step after the pivot cannot vote no; rejecting its write would retry it forever.
             and self._work.form is not Form.FORWARD
-            and sql_write_detection.writes(sql)
+            and sql_write_detection.writes(sql, context["connection"].vendor)
             and not is_cache_query(sql)
         ):
             self._reject_write(context["connection"].alias)

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from django.utils.translation import gettext as _
 
+from coordination.kernel import sql_lexer
 from coordination.security.redaction import redact_text
 from coordination.transactions.core import prepared_names
 
@@ -43,12 +44,7 @@ LEFT JOIN pg_prepared_xacts x ON l.pid IS NULL AND x.transaction = l.transaction
 WHERE l.pid IS NOT NULL OR x.gid IS NOT NULL ORDER BY age DESC LIMIT 10"""
 NOTE_PREFIX = "Blocked by "
 _NOTED = re.compile(rf"{NOTE_PREFIX}.*\[virtual transaction (-?\d+/\d+)\]")
-# PostgreSQL truncates a long query, so a literal may lack its end.
-_LITERAL = re.compile(
-    r"""("[^"]*")|--[^\n]*|/\*.*?(?:\*/|\Z)|\b[eE]'(?:[^'\\]|\\.?|'')*'?|'(?:[^']|'')*'?"""
-    r"|(\$\w*\$).*?(?:\2|\Z)|(?<![\w$])\d[\w.]*",
-    re.DOTALL,
-)
+_VALUE = re.compile(r"""(?P<name>"[\w$]*")|(?:\b[eE])?''|(?<![\w$])\d[\w.]*""")
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +65,8 @@ class LockHolder:
     @property
     def query(self) -> str:
         """The session's latest query without its values, which may be a participant's arguments."""
-        masked = _LITERAL.sub(lambda match: match[1] or "?", self._query)
+        code = sql_lexer.split(self._query).code
+        masked = _VALUE.sub(lambda match: match["name"] or "?", code)
         return " ".join(masked.split())[:QUERY_CHARS]
 
     @property

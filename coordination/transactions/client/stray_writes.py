@@ -53,7 +53,7 @@ def _check(connection: Any, sql: object) -> None:
     warning = None if watch is None else watch.warning_for(connection.alias)
     if warning is None or context.current() is not None:
         return
-    if not isinstance(sql, str) or not sql_write_detection.writes(sql):
+    if not isinstance(sql, str) or not sql_write_detection.writes(sql, connection.vendor):
         return
     if "concord_" in sql or is_cache_query(sql):
         return

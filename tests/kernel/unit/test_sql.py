@@ -3,6 +3,7 @@
 import pytest
 
 from coordination.kernel import sql_write_detection
+from coordination.transactions.branches.lock_holders import LockHolder
 
 
 @pytest.mark.parametrize(
@@ -19,6 +20,9 @@ from coordination.kernel import sql_write_detection
         "SELECT * FROM a FOR KEY SHARE",
         "SELECT 1; TRUNCATE a",
         "LOCK TABLE a",
+        r"WITH a AS (SELECT E'it\'s') UPDATE t SET a = 'x'",
+        "SELECT * INTO b FROM a",
+        "EXPLAIN ANALYZE CREATE TABLE b AS SELECT 1",
         "NOBODY KNOWS this",
     ],
 )
@@ -41,3 +45,29 @@ def test_statement_that_changes_or_locks_rows_is_a_write(text: str) -> None:
 )
 def test_read_only_statement_is_not_a_write(text: str) -> None:
     assert not sql_write_detection.writes(text)
+
+
+@pytest.mark.parametrize(
+    ("vendor", "text", "is_write"),
+    [
+        ("mysql", r"WITH a AS (SELECT 'it\'s') UPDATE t SET a = 'x'", True),
+        ("mysql", "SELECT `$$` FROM a /* /* */ FOR UPDATE", True),
+        ("mysql", "SELECT 1--1 FROM a FOR UPDATE", True),
+        ("mysql", "SELECT `it's` FROM a /*! FOR UPDATE */", True),
+        ("mysql", 'SELECT `update`, "\\"; DROP" INTO @a, @b FROM a # FOR UPDATE', False),
+        ("sqlite", r"WITH [it's] AS (SELECT '\') UPDATE t SET a = 'x'", True),
+        ("sqlite", "SELECT $a$ /* /* */; DROP TABLE t", True),
+        ("sqlite", "SELECT [update], `update` FROM a", False),
+    ],
+)
+def test_each_vendor_has_its_own_quotes_and_comments(vendor, text, is_write):
+    assert sql_write_detection.writes(text, vendor) is is_write
+
+
+def test_query_of_a_lock_holder_shows_no_value():
+    query = (
+        r"""UPDATE "t1" /* a /* b */ c */ SET a = E'it\'s', b = $x$d$x$, c = 4.2, d = 'cut"""
+    )
+    holder = LockHolder("", "", 1, "", "", "", "", None, query)
+
+    assert holder.query == """UPDATE "t1" SET a = ?, b = ?, c = ?, d = ?"""

@@ -65,9 +65,7 @@ def test_each_vendor_has_its_own_quotes_and_comments(vendor, text, is_write):
 
 
 def test_query_of_a_lock_holder_shows_no_value():
-    query = (
-        r"""UPDATE "t1" /* a /* b */ c */ SET a = E'it\'s', b = $x$d$x$, c = 4.2, d = 'cut"""
-    )
+    query = r"""UPDATE "t1" /* a /* b */ c */ SET a = E'it\'s', b = $x$d$x$, c = 4.2, d = 'cut"""
     holder = LockHolder("", "", 1, "", "", "", "", None, query)
 
     assert holder.query == """UPDATE "t1" SET a = ?, b = ?, c = ?, d = ?"""

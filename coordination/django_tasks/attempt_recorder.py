@@ -63,7 +63,7 @@ class AttemptRecorder:
         rows = TaskRow.objects.using(self._using).filter(pk=original_of(self._delivery.id))
         return self._persist(partial(retry_during_outage, rows.first, using=self._using))
 
-    def succeed(self, row: TaskRow) -> bool:
+    def save_success(self, row: TaskRow) -> bool:
         """Save `row.value`. Return False if another attempt has succeeded first.
 
         Raises UnstorableResult, or during a shutdown the error of an outage.

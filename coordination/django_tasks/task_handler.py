@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import time
 from collections.abc import Callable, Sequence
@@ -15,19 +14,18 @@ from typing import Any, Final
 from coordination import conf
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
 from coordination.connections.django_db import tenants
-from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks import (
     attempt_control,
-    batched_results,
-    database_retry,
     expiry,
     remote_results,
     results,
     return_values,
+    successful_attempts,
 )
 from coordination.django_tasks.attempt_control import AttemptControl
 from coordination.django_tasks.attempt_recorder import AttemptRecorder, UnstorableResult
-from coordination.django_tasks.batch_state import BatchState, batch_state, is_started_by_batch
+from coordination.django_tasks.batch_hooks import BatchHooks
+from coordination.django_tasks.batch_state import batch_state, is_started_by_batch
 from coordination.django_tasks.batched_results import BatchStart
 from coordination.django_tasks.core.attempt_rules import (
     ErrorClasses,
@@ -37,15 +35,12 @@ from coordination.django_tasks.core.attempt_rules import (
 )
 from coordination.django_tasks.core.free_runs import FreeRun
 from coordination.django_tasks.core.stop_rules import FREE_RESTARTS_MAX
-from coordination.django_tasks.database_retry import persist
 from coordination.django_tasks.errors import TaskCancelled, TaskExpired, TaskInterrupted
 from coordination.django_tasks.framework import (
     InvalidTask,
     Task,
     TaskContext,
     TaskResult,
-    has_own_receivers,
-    task_finished,
     task_started,
 )
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
@@ -54,7 +49,6 @@ from coordination.django_tasks.message_body import (
     TENANTS_HEADER,
     TaskCall,
     is_call,
-    is_part,
     task_of,
 )
 from coordination.django_tasks.options import NO_OPTIONS, TaskOptions, options_of
@@ -63,7 +57,6 @@ from coordination.django_tasks.policy import merge
 from coordination.django_tasks.tables import TaskRow
 from coordination.django_tasks.unique.starting import error_if_remote, postpone_if_held
 from coordination.django_tasks.unsuccessful_attempts import TaskFailure, UnsuccessfulAttempt
-from coordination.exceptions import CoordinationError
 from coordination.queues.api import Delivery
 from coordination.queues.client import acknowledgements
 from coordination.queues.client.attempt import HandlerAttempt
@@ -73,16 +66,10 @@ from coordination.queues.client.exactly_once import (
     run_once,
 )
 from coordination.queues.client.handler_call import call_eagerly, call_handler
-from coordination.queues.client.handler_failures import capture_failure
-from coordination.queues.client.handlers import BOOKKEEPING_S, Handler
+from coordination.queues.client.handlers import BOOKKEEPING_S
 from coordination.queues.client.postponement import postpone_for
-from coordination.queues.core.attempt_history import AttemptEnding
-from coordination.queues.core.resent_ids import original_of
 from coordination.queues.core.retry_rules import attempts_of, is_last_attempt
-from coordination.queues.core.types import Declaration, SettleAction, Settlement
-from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.expired_leases import log_dead_letters
-from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime import clock
 from coordination.runtime.retry import RetryPace
 from coordination.runtime.task_names import running_task
@@ -101,16 +88,10 @@ FOREIGN_TASK_DELAY_S: Final = 10
 """The same for a task of another project, whose own worker may receive the next attempt."""
 TAKEN_OVER: Final = "Another attempt or an operator has taken the task over."
 BATCH_START_AGE_MAX_S: Final = 10
-BATCHED_VALUE_CHARS_MAX: Final = 4_000
-"""A task with a larger return value saves its result by itself, which keeps a batch small."""
 
 
-class TaskHandler(Handler):
-    """Runs the task in each delivered message. All threads of a queue share one instance.
-
-    On PostgreSQL, a batch is marked as running by the statement that reserves it, and its results
-    are saved by the one that acks it. With the queue in another store, each takes a statement.
-    """
+class TaskHandler(BatchHooks):
+    """Runs the task in each delivered message. All threads of a queue share one instance."""
 
     is_interruptible = True
     limits_attempts = True  # only the task's code has its limit
@@ -124,94 +105,14 @@ class TaskHandler(Handler):
         retry_on: ErrorClasses | None = None,
     ) -> None:
         """Create a handler that uses `maintainer` to send the heartbeats of running tasks."""
-        self._maintainer, self._using = maintainer, maintainer.using
-        self._accepted, self.atomic = accepted_nodes, atomic
+        super().__init__(maintainer, atomic=atomic)
+        self._accepted = accepted_nodes
         self._retry_on = retry_on
-        self._is_batched = is_postgresql(self._using)
         self._pace = RetryPace()
         """For the tasks that this worker cannot run."""
 
     def label(self, delivery: Delivery) -> str:
         return str(delivery.body["task"]).removesuffix(ENCODED) if is_call(delivery.body) else ""
-
-    def before_reserve(
-        self, store: QueueStore, declared: Declaration, *, idle_workers: int | None = None
-    ) -> Companion | None:
-        if not self._shares_statements(store):
-            return None
-        return batched_results.start_with_reserve(
-            sender=own_identity().text(),
-            is_last=is_last_attempt(declared, 1),
-            idle_workers=idle_workers,
-        )
-
-    def before_dispatch(
-        self,
-        attempts: Sequence[HandlerAttempt],
-        companion: Companion | None = None,
-        *,
-        idle_workers: int | None = None,
-    ) -> None:
-        deliveries = [attempt.delivery for attempt in attempts]
-        self._maintainer.add(
-            {delivery.receipt: original_of(delivery.id) for delivery in deliveries}
-        )
-        self._maintainer.watcher.add(attempts, atomic=self.atomic)
-        if not self._is_batched:
-            return
-        started = batched_results.started_by(companion) if companion else {}
-        unstarted = [delivery for delivery in deliveries if delivery.id not in started]
-        if unstarted:
-            prefetched = [] if idle_workers is None else deliveries[idle_workers:]
-            try:
-                started |= self._start_separately(unstarted, prefetched)
-            except Exception as error:  # noqa: BLE001 - each task then marks its own row
-                logger.warning("Could not mark %s tasks as running: %s", len(unstarted), error)
-        for attempt in attempts:
-            attempt.attachment = BatchState(started.get(attempt.delivery.id))
-
-    def before_settle(
-        self, attempts: Sequence[HandlerAttempt], outcomes: Sequence[Settlement]
-    ) -> Companion | None:
-        is_shared = self._shares_statements(attempts[0].delivery.queue.store)
-        successes = {}
-        releases = {}
-        free_runs = {}
-        for attempt, outcome in zip(attempts, outcomes, strict=True):
-            delivery = attempt.delivery
-            state = batch_state(attempt)
-            may_be_started = is_shared or state is not None
-            if state is not None and state.success is not None:
-                successes[original_of(delivery.id)] = state.success
-            elif outcome.action is SettleAction.RELEASE and may_be_started:
-                releases[original_of(delivery.id)] = delivery.receipt
-                if state is not None and state.free_run is not None:
-                    free_runs[original_of(delivery.id)] = state.free_run
-        if not (successes or releases):
-            return None
-        call = batched_results.finish_with_settle(successes, releases, free_runs)
-        if is_shared:
-            return call
-        finish = partial(batched_results.finish_separately, call, using=self._using)
-        shutdown = self._maintainer.shutdown
-        if successes:
-            # Even a shutdown waits for a short outage, or these tasks would run again.
-            timeout_s = database_retry.RETRY_TIMEOUT_S
-            patiently = partial(persist, finish, using=self._using, timeout_s=timeout_s)
-            persist(patiently, using=self._using, stop=shutdown)
-        elif any(map(is_started_by_batch, attempts)):
-            with suppress(CoordinationError):  # the next attempt then corrects the row
-                persist(finish, using=self._using, stop=shutdown)
-        else:
-            with suppress(CoordinationError):  # only a start whose reply was lost needs this
-                finish()
-        return None
-
-    def after_companion_error(
-        self, attempts: Sequence[HandlerAttempt], outcomes: Sequence[Settlement], error: Exception
-    ) -> Sequence[Settlement]:
-        pairs = zip(attempts, outcomes, strict=True)
-        return [self._finish_alone(attempt, outcome) for attempt, outcome in pairs]
 
     def after_abort(self, attempt: HandlerAttempt, error: BaseException) -> bool:
         attempt.progress.label = self.label(attempt.delivery)
@@ -219,13 +120,6 @@ class TaskHandler(Handler):
         with suppress(*DATABASE_ERRORS):
             row = self._recorder(attempt).running_row()
         return self._handle_error(attempt, row, error, is_aborted=True)
-
-    def after_settle(self, attempts: Sequence[HandlerAttempt]) -> None:
-        self._maintainer.remove(attempt.delivery.receipt for attempt in attempts)
-        deliveries = (attempt.delivery for attempt in attempts)
-        self._maintainer.groups.add(
-            (original_of(each.id), each.body) for each in deliveries if is_part(each.body)
-        )
 
     def __call__(self, attempt: HandlerAttempt) -> None:
         """Run the task in a delivered message.
@@ -268,25 +162,6 @@ class TaskHandler(Handler):
 
     def _unsuccessful(self, attempt: HandlerAttempt) -> UnsuccessfulAttempt:
         return UnsuccessfulAttempt(attempt, self._maintainer, atomic=self.atomic)
-
-    def _shares_statements(self, store: QueueStore) -> bool:
-        return self._is_batched and store.database == self._using
-
-    def _start_separately(
-        self, deliveries: Sequence[Delivery], prefetched: Sequence[Delivery]
-    ) -> dict[str, BatchStart]:
-        """Mark this project's first attempts as running, with one statement."""
-        own = own_identity().text()
-        receipts = {
-            delivery.id: delivery.receipt
-            for delivery in deliveries
-            if delivery.attempts == 1 and delivery.headers.get(HEADER) == own
-        }
-        if not receipts:
-            return {}
-        is_last = is_last_attempt(deliveries[0].queue.declared, 1)
-        ids = [delivery.id for delivery in prefetched]
-        return batched_results.start(receipts, is_last=is_last, using=self._using, prefetched=ids)
 
     def _start(self, attempt: HandlerAttempt) -> TaskRow | None:
         """Return the task's row, which is marked as running, or None if the task must not run."""
@@ -385,13 +260,14 @@ class TaskHandler(Handler):
             return
         logger.warning("%r: %s", delivery, error)
         delay_ms = None if row.is_last else UNKNOWN_TASK_DELAY_S * delivery.attempts * 1000
-        self._fail_without_raising(attempt, row, TaskFailure(error=error, delay_ms=delay_ms))
+        failure = TaskFailure(error=error, delay_ms=delay_ms)
+        self._unsuccessful(attempt).fail_and_report(row, failure)
 
     def _run_task(self, attempt: HandlerAttempt, row: TaskRow) -> None:
         delivery = attempt.delivery
         if (rejection := error_if_remote(row)) is not None:
             self._recorder(attempt).send_rejection(row, rejection)
-            self._fail_without_raising(attempt, row, TaskFailure(error=rejection))
+            self._unsuccessful(attempt).fail_and_report(row, TaskFailure(error=rejection))
             return
         try:
             task = task_of(delivery.body)
@@ -412,7 +288,7 @@ class TaskHandler(Handler):
                 raise
             if isinstance(error, UnstorableResult):  # a retry would return the same
                 self._control(attempt).save_progress()
-                self._fail_without_raising(attempt, row, TaskFailure(error=error.reason))
+                self._unsuccessful(attempt).fail_and_report(row, TaskFailure(error=error.reason))
             elif self._handle_error(attempt, row, error):
                 raise
             return
@@ -465,15 +341,6 @@ class TaskHandler(Handler):
         restarts = sum(run["exception"] == TaskCancelled.__name__ for run in row.free_runs)
         return interruption.error if is_affected and restarts < FREE_RESTARTS_MAX else None
 
-    def _fail_without_raising(
-        self, attempt: HandlerAttempt, row: TaskRow, failure: TaskFailure
-    ) -> Settlement:
-        unsuccessful = self._unsuccessful(attempt)
-        settlement = unsuccessful.fail(row, failure)
-        if unsuccessful.has_failed:
-            capture_failure(failure.error, [attempt.delivery])
-        return settlement
-
     def _run_or_skip(
         self, attempt: HandlerAttempt, row: TaskRow, result: TaskResult[..., Any]
     ) -> bool:
@@ -524,39 +391,12 @@ class TaskHandler(Handler):
         return has_taken_effect
 
     def _succeed(self, attempt: HandlerAttempt, row: TaskRow, result: TaskResult[..., Any]) -> None:
-        state = batch_state(attempt)
-        recorder = self._recorder(attempt)
-        was_skipped = attempt.ending is AttemptEnding.SKIPPED
-        if state is not None and not was_skipped and _may_save_with_batch(attempt, row):
-            results.mark_successful(row)
-            state.success = batched_results.success_of(row)
-            results.copy_outcome(row, result)
-            recorder.announce(result)
-            return
         try:
-            if recorder.succeed(row):
-                recorder.announce(results.to_task_result(row, result.task))
+            successful_attempts.succeed(attempt, self._recorder(attempt), row, result)
         except UnstorableResult as error:
-            self._fail_without_raising(attempt, row, TaskFailure(error=error.reason))
+            self._unsuccessful(attempt).fail_and_report(row, TaskFailure(error=error.reason))
         except DATABASE_ERRORS as error:  # the worker is shutting down during an outage
             _postpone_unsaved(attempt, error)
-
-    def _finish_alone(self, attempt: HandlerAttempt, outcome: Settlement) -> Settlement:
-        """Write one row of a batch that the database has refused. Return the message's outcome."""
-        state = batch_state(attempt)
-        recorder = self._recorder(attempt)
-        row = recorder.running_row()
-        if row is None:
-            return outcome  # another attempt or an operator has taken the task over
-        if outcome.action is SettleAction.RELEASE:
-            recorder.postpone(row, state.free_run if state else None)
-        elif state is not None and state.success is not None:
-            row.value = state.success.value
-            try:
-                recorder.succeed(row)
-            except UnstorableResult as error:
-                return self._fail_without_raising(attempt, row, TaskFailure(error=error.reason))
-        return outcome
 
 
 def _free_run(attempt: HandlerAttempt, row: TaskRow, error: BaseException) -> FreeRun:
@@ -594,16 +434,6 @@ def _retry_delay_ms(
             exc_info=encryption.for_logging(mistake),
         )
         return decide(replace(policy, backoff_function=None))
-
-
-def _may_save_with_batch(attempt: HandlerAttempt, row: TaskRow) -> bool:
-    delivery = attempt.delivery
-    if row.is_last and not is_last_attempt(delivery.queue.declared, delivery.attempts):
-        return False  # this ack may wait, and a crash meanwhile would fail the task for good
-    if row.value is not None and len(json.dumps(row.value)) > BATCHED_VALUE_CHARS_MAX:
-        return False
-    # A receiver of the project may expect the result to be saved.
-    return remote_results.REPLY_TO not in row.call and not has_own_receivers(task_finished)
 
 
 def _postpone_unsaved(attempt: HandlerAttempt, error: BaseException) -> None:

@@ -1,26 +1,22 @@
 """Ends an attempt that has not returned a result. A worker records every failure through `fail`."""
 
 import logging
-from contextlib import suppress
 from dataclasses import dataclass
 
-from coordination.django_tasks import results
+from coordination.django_tasks import results, successful_attempts
 from coordination.django_tasks.attempt_control import AttemptControl
 from coordination.django_tasks.attempt_recorder import AttemptRecorder
 from coordination.django_tasks.batch_state import batch_state
 from coordination.django_tasks.core.free_runs import FreeRun
 from coordination.django_tasks.errors import TaskCancelled, TaskExpired
-from coordination.django_tasks.framework import InvalidTask
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
-from coordination.django_tasks.message_body import task_of
 from coordination.django_tasks.tables import TaskRow
 from coordination.django_tasks.unique.starting import reopen_if_unstarted
-from coordination.exceptions import DecryptionFailed
 from coordination.kernel.handler_signals import is_rejection
 from coordination.queues.client import acknowledgements
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.exactly_once import RUNNING_ELSEWHERE, find_commit
-from coordination.queues.client.handler_failures import capture_after_success
+from coordination.queues.client.handler_failures import capture_after_success, capture_failure
 from coordination.queues.core.attempt_history import AttemptEnding
 from coordination.queues.core.types import POSTPONE_MS, SettleAction, Settlement
 from coordination.queues.inbox.repository import Claim
@@ -76,6 +72,13 @@ class UnsuccessfulAttempt:
         self._attempt.progress.settle_as(settlement)
         return settlement
 
+    def fail_and_report(self, row: TaskRow, failure: TaskFailure) -> Settlement:
+        """Like `fail`, for an error that the consumer will not see, and so cannot report."""
+        settlement = self.fail(row, failure)
+        if self.has_failed:
+            capture_failure(failure.error, [self._delivery])
+        return settlement
+
     @property
     def has_failed(self) -> bool:
         """Whether the attempt counts as a failure."""
@@ -111,9 +114,8 @@ class UnsuccessfulAttempt:
         if failure.has_run:
             capture_after_success(failure.error, self._delivery, step="on_commit hook")
         row = self._recorder.stored_row()  # it has the value that was saved before the commit
-        if row is not None and self._recorder.succeed(row):
-            with suppress(InvalidTask, DecryptionFailed):
-                self._recorder.announce(results.to_task_result(row, task_of(row.call)))
+        if row is not None:
+            successful_attempts.succeed(self._attempt, self._recorder, row)
         return Settlement(self._delivery.receipt, SettleAction.ACK)
 
     def _record_stop(self, why: str, failure: TaskFailure) -> Settlement:

@@ -88,7 +88,7 @@ class MultiGrant:
 
     async def arelease(self) -> None:
         """Async version of `release()`. A cancellation does not stop it."""
-        store, calls = self.grants[0]._store, len(self.grants)
+        store, calls = self.grants[0].lock_store, len(self.grants)
         await lock_threads.run(self.release, store=store, calls=calls, is_cleanup=True)
 
     def __repr__(self) -> str:

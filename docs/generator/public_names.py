@@ -8,10 +8,11 @@ INTERNAL_MEMBERS = """
     Entry after_decision apply_async apply_entry away beat bind_tiers check database_backwards
     database_forwards describe enlisted extend_for_reentry extended fast_path_copies from_db
     get_fieldsets get_or_set_steps given given_back gone hear heartbeat ignores_outages in_thread
-    joined lose made_of mark_lost mark_removed may_be_renewed merge_inplace migration_name_fragment
-    name_of notify_watchers outage_errors outlast publisher read_confirmation readable
-    references_model reset_after_fork stand_on start_afresh state_forwards steps_to tell tick
-    schedule_changed tiers_class trusted_until update_lease
+    joined lock_store lose lost_error made_of mark_lost mark_removed may_be_renewed merge_inplace
+    migration_name_fragment name_of needs_release notify_watchers outage_errors outlast publisher
+    read_confirmation readable references_model release_in_store reset_after_fork schedule_changed
+    stand_on start_afresh state_forwards steps_to stored tell tick tiers_class trusted_until
+    update_lease use
 """.split()  # noqa: SIM905
 #: Callers construct these and dataclasses. They get other classes from a function or from Django.
 CONSTRUCTED = {"CoordinationError", "FenceTrigger", "Membership", "Message", "SessionTicket"}

@@ -21,6 +21,7 @@ from coordination.locks.client.request_builder import build_request
 from coordination.locks.client.reuse import reenter, release_unused, upgradable
 from coordination.locks.client.scopes import arelease_after_commit, release_after_commit
 from coordination.locks.client.statements import WithStatements
+from coordination.locks.client.turns import Turns
 from coordination.locks.client.upgrade import upgrade
 from coordination.locks.client.waiter import never_cancelled
 from coordination.locks.core.types import (
@@ -138,7 +139,7 @@ class BaseLock(WithStatements[Grant]):
         if not (self._may_reuse(wait_s, is_block=is_block) and reuse.is_in_transaction()):
             return await self._arequest(wait_s)
         self._check_unused()
-        turns = reuse.Turns.of(self._locks, self.resource)
+        turns = Turns.of(self._locks, self.resource)
         again = partial(self._areuse, is_block=is_block)
         return await turns.acquire(again, self._arequest, wait_s=wait_s)
 

@@ -10,7 +10,7 @@ import os
 import weakref
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Protocol
 
@@ -60,11 +60,22 @@ class GrantRenewer(Protocol):
         """Stop renewing the grant."""
 
 
+@dataclass(slots=True)
+class GrantUse:
+    """What uses a grant in this process. `holds` and `reentrancy` maintain it."""
+
+    hold: "weakref.ref[Any] | None" = None
+    """The `Hold`, which lives only for as long as a statement or a transaction refers to it."""
+    entries: frozenset[object] = frozenset()
+    """For a reentrant lock, the acquisitions that share the grant and are not yet released."""
+    is_given_up: bool = False
+    """Whether the holder has called `release()`, whatever its result."""
+    is_left_behind: bool = False
+    """Whether only transactions that go on without its caller keep the grant."""
+
+
 class Grant:
     """A held lock. Its attributes reflect the store's most recent response."""
-
-    _entries: frozenset[object] = frozenset()
-    """For a reentrant lock, the acquisitions that share this grant and are not yet released."""
 
     def __init__(
         self,
@@ -79,7 +90,7 @@ class Grant:
         self.request = request
         self.waited = waited
         """Seconds that the caller waited for the lock."""
-        self._store = store
+        self.lock_store = store
         self._renewals = renewals
         self._mutex = runtime.mutex()
         self._lost_reason: str | None = None
@@ -90,12 +101,7 @@ class Grant:
         """
         self._pid = os.getpid()
         self._released = False
-        self._is_given_up = False
-        """Whether the holder has called `release()`, whatever its result."""
-        self._hold: weakref.ref[Any] | None = None
-        """See `holds`."""
-        self._is_left_behind = False
-        """Whether only transactions that go on without its caller keep the grant."""
+        self.use = GrantUse()
         held, sent_at, self._confirmation = acquired
         self._hold_until = _hold_deadline(max_hold_ms, since=sent_at)
         self._extend(held, sent_at)
@@ -106,7 +112,7 @@ class Grant:
                 self.mark_lost(reason)
 
     @property
-    def _stored(self) -> "Grant":
+    def stored(self) -> "Grant":
         """The grant that the store knows, which a nested acquisition shares."""
         return self
 
@@ -125,7 +131,7 @@ class Grant:
     @property
     def store(self) -> str:
         """The alias of the store that granted the lock."""
-        return self._store.alias
+        return self.lock_store.alias
 
     @property
     def token(self) -> int:
@@ -174,7 +180,7 @@ class Grant:
                 f"{self.resource} was already released.", name=self.name, store=self.store
             )
         if (reason := self.lost) is not None:
-            raise self._lost_error(reason)
+            raise self.lost_error(reason)
 
     def renew(self) -> None:
         """Restart the lease.
@@ -188,12 +194,12 @@ class Grant:
     def _renew(self) -> None:
         self.ensure_held()
         sent_at = clock.monotonic()
-        (held,) = self._store.renew([self.request])
+        (held,) = self.lock_store.renew([self.request])
         if isinstance(held, CoordinationError):
             raise held
         if held is None:
             self.mark_removed()
-            raise self._lost_error(str(self._lost_reason))
+            raise self.lost_error(str(self._lost_reason))
         self.update_lease(held, sent_at=sent_at)
 
     def extend_for_reentry(
@@ -227,15 +233,16 @@ class Grant:
         require_no_event_loop("release", "arelease")
         self._give_up()
         try:
-            self._release()
+            self.release_in_store()
         except BaseException as error:
-            clean_up_if_interrupted(error, self._release)
+            clean_up_if_interrupted(error, self.release_in_store)
             raise
 
     def _give_up(self) -> None:
-        self._is_given_up = True
+        self.use.is_given_up = True
 
-    def _release(self, *, deadline_ms: int | None = None) -> None:
+    def release_in_store(self, *, deadline_ms: int | None = None) -> None:
+        """Send the release. Unlike `release()`, this leaves the grant's `use` as it is."""
         if self._released:
             raise self._not_owner_error("was already released")
         if self._pid != os.getpid():
@@ -246,8 +253,8 @@ class Grant:
             self._renewals.stop_renewing(self)
         # Release is idempotent: a retry gets the result of the first call.
         result = retry_if_unknown(
-            lambda deadline_ms: self._store.release(self.request, deadline_ms=deadline_ms),
-            deadline_ms=deadline_ms or self._store.deadline_ms,
+            lambda deadline_ms: self.lock_store.release(self.request, deadline_ms=deadline_ms),
+            deadline_ms=deadline_ms or self.lock_store.deadline_ms,
         )
         # Reading a pending confirmation frees the connection that it uses.
         self.read_confirmation(timeout_s=CONFIRMATION_WAIT_S)
@@ -259,12 +266,12 @@ class Grant:
 
     async def arenew(self) -> None:
         """Async version of `renew()`."""
-        await thread_pool.in_thread(self._renew, store=self._store)
+        await thread_pool.in_thread(self._renew, store=self.lock_store)
 
     async def arelease(self) -> None:
         """Async version of `release()`. A cancellation does not stop it."""
         self._give_up()
-        await thread_pool.in_thread(self._release, store=self._store, is_cleanup=True)
+        await thread_pool.in_thread(self.release_in_store, store=self.lock_store, is_cleanup=True)
 
     def when_lost(self, call: Callable[[str], None]) -> None:
         """Register a callback that receives the reason as soon as the lock is known to be lost.
@@ -344,7 +351,7 @@ class Grant:
         return self.lost is None and clock.monotonic() < self._hold_until
 
     @property
-    def _needs_release(self) -> bool:
+    def needs_release(self) -> bool:
         """Whether the store may still have this grant, and its lease has not run out.
 
         That includes a lock that was lost with its ZooKeeper connection: the session can survive.
@@ -371,7 +378,8 @@ class Grant:
     def _not_owner_error(self, problem: str) -> NotOwner:
         return NotOwner(f"{self.resource} {problem}.", name=self.name, store=self.store)
 
-    def _lost_error(self, reason: str) -> LockLost:
+    def lost_error(self, reason: str) -> LockLost:
+        """Return the error that says why the lock was lost."""
         return LockLost(
             f"{self.resource} was lost: {reason}.",
             name=self.name,
@@ -395,9 +403,9 @@ class AbandonedRequest(Grant):
         super().__init__(request, acquired, store=store, waited=0, max_hold_ms=None, renewals=None)
         _grants.discard(self)
 
-    def _release(self, *, deadline_ms: int | None = None) -> None:
+    def release_in_store(self, *, deadline_ms: int | None = None) -> None:
         with suppress(NotOwner):  # it was never granted
-            super()._release(deadline_ms=deadline_ms)
+            super().release_in_store(deadline_ms=deadline_ms)
 
     def __repr__(self) -> str:
         return f"<abandoned request for {self.name} on {self.store}>"
@@ -421,7 +429,7 @@ def _mark_all_lost(store: LockStore, reason: str) -> None:
     """Mark every grant requested from this store so far as lost."""
     _session_losses[store] = (clock.monotonic(), reason)
     for grant in _all_grants():
-        if grant._store is store:
+        if grant.lock_store is store:
             grant.mark_lost(reason)
 
 
@@ -432,7 +440,7 @@ def held_request_ids() -> set[str]:
 
 def left_behind_ids() -> set[str]:
     """Return the request ids of the grants whose release no longer depends on their callers."""
-    return {each.request.id for each in _all_grants() if each._is_left_behind}
+    return {each.request.id for each in _all_grants() if each.use.is_left_behind}
 
 
 def holding_contexts() -> set[str]:

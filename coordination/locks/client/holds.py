@@ -59,18 +59,18 @@ class Hold:
     @staticmethod
     def of(grant: Grant) -> "Hold":
         """Return the grant's hold, which lives for as long as a user refers to it."""
-        hold: Hold | None = None if grant._hold is None else grant._hold()
-        return hold or Hold(grant._stored)
+        hold: Hold | None = None if grant.use.hold is None else grant.use.hold()
+        return hold or Hold(grant.stored)
 
     def replace_grant(self, grant: Grant) -> None:
         """Hold this grant, such as the exclusive one that replaces a shared one."""
         self.grant = grant
-        grant._hold = weakref.ref(self)
+        grant.use.hold = weakref.ref(self)
 
     @property
     def is_wanted(self) -> bool:
         """Return False once the code has called `release()`, and in a forked child."""
-        return not self.grant._is_given_up and self._pid == os.getpid()
+        return not self.grant.use.is_given_up and self._pid == os.getpid()
 
     @property
     def has_ended(self) -> bool:
@@ -115,7 +115,7 @@ class Hold:
             if not self._users or STATEMENT in self._users:
                 return False
             self._users.add(STATEMENT)
-        self.grant._is_left_behind = False
+        self.grant.use.is_left_behind = False
         return True
 
     def finish(self, user: object) -> bool:
@@ -153,7 +153,7 @@ class LockGuard(EndCallback):
         self._hooks = 0
         self.has_ended = False
         self._guards = commit_guards.of(connection)
-        self._of_thread = _thread_guards.of(hold.grant._store, hold.grant.resource)
+        self._of_thread = _thread_guards.of(hold.grant.lock_store, hold.grant.resource)
         transaction_events.subscribe_to_end(connection, self)
         self._guards[hold] = self
         self._of_thread.add(self)
@@ -205,7 +205,7 @@ class LockGuard(EndCallback):
 
     def lease_in(self, using: str) -> StoredLease | None:
         grant = self.hold.grant
-        session = getattr(grant._store, "pinning_session", None)
+        session = getattr(grant.lock_store, "pinning_session", None)
         if session is None or session.using != using or self.reason is not None:
             return None
         return StoredLease(

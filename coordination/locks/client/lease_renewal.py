@@ -143,14 +143,14 @@ class LeaseRenewer:
             if grant in self._to_release:
                 # Try an unreachable store only once per round, so that other stores' leases are
                 # renewed in time.
-                if id(grant._store) in unreachable:
+                if id(grant.lock_store) in unreachable:
                     self._retry_release_soon(grant)
                 elif not self._try_release(grant):
-                    unreachable.add(id(grant._store))
+                    unreachable.add(id(grant.lock_store))
             elif grant.read_confirmation(timeout_s=0):
                 self._reschedule(grant)
             elif grant.may_be_renewed:
-                by_store.setdefault(id(grant._store), (grant._store, []))[1].append(grant)
+                by_store.setdefault(id(grant.lock_store), (grant.lock_store, []))[1].append(grant)
             else:
                 self.stop_renewing(grant)
         for store, grants in by_store.values():
@@ -196,9 +196,9 @@ class LeaseRenewer:
         if grant.released:  # a call that had timed out completed after all
             return True
         try:
-            grant._release(deadline_ms=RELEASE_DEADLINE_MS)
+            grant.release_in_store(deadline_ms=RELEASE_DEADLINE_MS)
         except (StoreUnavailable, OutcomeUnknown) as error:
-            if grant._needs_release:
+            if grant.needs_release:
                 self._retry_release_soon(grant)
             else:
                 logger.warning("Could not release %r: %s", grant, error)

@@ -14,6 +14,7 @@ from coordination.exceptions import InvalidArgument, NotOwner
 from coordination.locks.client import caller_context
 from coordination.locks.client.base_lock import BaseLock
 from coordination.locks.client.grant import Grant
+from coordination.locks.client.nested_grant import NestedGrant
 from coordination.locks.client.options import LockOptions
 from coordination.locks.client.reuse import release_unused
 from coordination.locks.client.waiter import never_cancelled
@@ -23,36 +24,32 @@ _held: Final = weakref.WeakValueDictionary[tuple[str, str, Resource], Grant]()
 """The reentrant grants, by caller, store and resource."""
 
 
-class GrantEntry(Grant):
+class GrantEntry(NestedGrant):
     """One acquisition of a reentrant lock. It shares the token, lease and state of its grant."""
 
-    __slots__ = ("_key", "context", "outermost")
-
     def __init__(self, grant: Grant, context: str) -> None:
-        self.__dict__ = grant.__dict__
-        self.outermost, self.context, self._key = grant, context, object()
-
-    @property
-    def _stored(self) -> Grant:
-        return self.outermost._stored
+        super().__init__(grant)
+        self.context = context
+        self.key = object()
+        """Stands for this entry in the grant's `use`, which must not keep it alive."""
 
     @property
     def released(self) -> bool:
         """Whether this acquisition was released. Others may still hold the lock."""
-        return self._released or self._key not in self._entries
+        return self._released or self.key not in self.use.entries
 
     def release(self) -> None:
         """Release this acquisition, and with the last one, the lock."""
         require_no_event_loop("release", "arelease")
         with self._releasing() as is_last:
             if is_last:
-                self.outermost.release()
+                self.outer.release()
 
     async def arelease(self) -> None:
         """Async version of `release()`."""
         with self._releasing() as is_last:
             if is_last:
-                await self.outermost.arelease()
+                await self.outer.arelease()
 
     @contextmanager
     def _releasing(self) -> Iterator[bool]:
@@ -60,11 +57,11 @@ class GrantEntry(Grant):
         if self.released:
             raise self._not_owner_error("was already released")
         try:
-            yield len(self._entries) == 1
+            yield len(self.use.entries) == 1
         except NotOwner:
-            self._entries -= {self._key}
+            self.use.entries -= {self.key}
             raise
-        self._entries -= {self._key}
+        self.use.entries -= {self.key}
 
 
 class Reentrancy(BaseLock):
@@ -117,7 +114,7 @@ class Reentrancy(BaseLock):
         if any(each.context != context and not each.released for each in self._entries):
             raise self._reentry_error("held")
         grant = _held.get((context, self.store, self.resource))
-        if grant is None or grant.released or not grant._entries:
+        if grant is None or grant.released or not grant.use.entries:
             return None
         grant.ensure_held()
         if grant.request.mode is LockMode.SHARED and self._options.mode is not LockMode.SHARED:
@@ -134,12 +131,12 @@ class Reentrancy(BaseLock):
             _held[context, self.store, self.resource] = grant
             self._entries = [*(each for each in self._entries if not each.released), entry]
         except BaseException:  # from a signal handler, which can raise only in a call
-            if not grant._entries:
+            if not grant.use.entries:
                 release_unused([grant])
             self._show_innermost()
             raise
         self._blocks += [entry] if is_block else []
-        grant._entries |= {entry._key}
+        grant.use.entries |= {entry.key}
         self._grant = entry
         return entry
 
@@ -148,11 +145,11 @@ class Reentrancy(BaseLock):
         entry, self._grant = self._blocks.pop(), None
         if entry.released:
             return
-        entry._entries -= {entry._key}
-        if not entry._entries:
-            self._grant = entry.outermost
+        entry.use.entries -= {entry.key}
+        if not entry.use.entries:
+            self._grant = entry.outer
         elif not has_failed:
-            entry.outermost.ensure_held()
+            entry.outer.ensure_held()
 
     def _clear_grant(self, grant: Grant) -> None:
         self._show_innermost()

@@ -35,7 +35,7 @@ def release_grant(grant: Grant) -> None:
     except NotOwner as error:
         reason = reason or str(error)
     except (StoreUnavailable, OutcomeUnknown) as error:
-        if reason is None or grant._needs_release:
+        if reason is None or grant.needs_release:
             _release_in_background(grant, error)
     if reason is not None:
         raise lost_error(grant, reason)
@@ -61,7 +61,7 @@ def release_each(
     first_error: CoordinationError | None = None
     until: dict[str, float] = {}
     for grant in reversed(grants):
-        limit_s = (deadline_ms or grant._store.deadline_ms) / 1000
+        limit_s = (deadline_ms or grant.lock_store.deadline_ms) / 1000
         at = until.setdefault(grant.store, clock.monotonic() + limit_s)
         try:
             deadlines.run(partial(release, grant), until=at)
@@ -77,7 +77,7 @@ async def arelease_grants(grants: Sequence[Grant], *, deadline_ms: int | None = 
     """Async version of `release_grant()` for several grants. A cancellation does not stop it."""
     release = partial(release_each, grants, release_grant, deadline_ms=deadline_ms)
     try:
-        await thread_pool.in_thread(release, store=grants[0]._store, is_cleanup=True)
+        await thread_pool.in_thread(release, store=grants[0].lock_store, is_cleanup=True)
     except OutcomeUnknown as busy:  # no thread of the pool was free in time
         for grant in grants:
             _release_in_background(grant, busy)

@@ -64,7 +64,7 @@ class LockScope:
             self.attach(connection)
             block = transaction_events.group_of(connection)
             for hold in self._holds:
-                session = getattr(hold.grant._store, "pinning_session", None)
+                session = getattr(hold.grant.lock_store, "pinning_session", None)
                 if block is not None and session is not None:
                     block.note_acquisition(session.using)  # its last holder may be in mid-commit
         return connections
@@ -143,7 +143,7 @@ def _keep_until_commit(hold: Hold, connections: Sequence[Any]) -> None:
 def _leave_behind(holds: Sequence[Hold]) -> None:
     """Leave grants to transactions that go on without the caller. Raises LockLost."""
     for hold in holds:
-        hold.grant._is_left_behind = True
+        hold.grant.use.is_left_behind = True
     for hold in holds:
         if reason := _known_loss(hold):
             raise lost_error(hold.grant, reason)

@@ -65,8 +65,8 @@ def _swap(store: LockStore, request: LockRequest, shared: Grant) -> AcquiredLeas
         )
         if isinstance(reply, Granted) and clock.monotonic() - started < HANDOVER_S:
             return AcquiredLease(reply, sent_at)
-        raise shared._lost_error("it was not handed over in time to become exclusive")
+        raise shared.lost_error("it was not handed over in time to become exclusive")
     except BaseException:
-        shared._is_given_up = False  # the transaction still needs it
+        shared.use.is_given_up = False  # the transaction still needs it
         shared.mark_lost("it ended while it was to become exclusive")
         raise

@@ -36,7 +36,7 @@ _MARK_MESSAGES = f", pg_advisory_xact_lock(hashtextextended(%(gid)s, {MESSAGES_M
 class AdoptedAttempt(XaAttempt):
     """The only attempt at an XA branch that has a block's writes."""
 
-    _is_written = True
+    is_written = True
 
     def __init__(self, work: BranchWork, member: BlockDatabase) -> None:
         super().__init__(work, lookup(work.participant))
@@ -45,8 +45,7 @@ class AdoptedAttempt(XaAttempt):
     def open(self) -> bool:
         """Take over the block's `atomic()`."""
         self._member.resume()
-        self._block_commit()
-        self._stack.push(self._member.end_transaction)
+        self.adopt(self._member.end_transaction)
         return True
 
     def enter(self) -> None:
@@ -56,12 +55,12 @@ class AdoptedAttempt(XaAttempt):
         """Note that the block's code has run."""
         self.ran = True
 
-    def _before_seal(self) -> Sequence[Statement]:
+    def before_seal(self) -> Sequence[Statement]:
         self._member.may_be_durable = True
-        limit, idle = self._timeouts()
+        limit, idle = self.timeouts()
         params = {
             "gid": self.branch_gid,
-            "attempt": self._attempt_id,
+            "attempt": self.attempt_id,
             "limit": limit,
             "idle": idle,
         }
@@ -69,16 +68,16 @@ class AdoptedAttempt(XaAttempt):
             return [Statement(_LOCK_BRANCH + _MARK_MESSAGES, params)]
         return [Statement(_LOCK_BRANCH, params)]
 
-    def _handle_failure(self, error: Exception) -> None:
+    def handle_failure(self, error: Exception) -> None:
         # A tombstone shows that the transaction was aborted, for a reason of its own.
         if violated_constraint(error) != "concord_witness_pkey":
             self._member.refusal = cause_of(self.work, error)
-        super()._handle_failure(error)
+        super().handle_failure(error)
 
-    def _report_failure(self, error: Exception) -> None:
+    def report_failure(self, error: Exception) -> None:
         # The block raises its refusal as `atomic()` would, and its caller may simply retry.
         if self._member.refusal is None:
-            super()._report_failure(error)
+            super().report_failure(error)
 
 
 def commit_last_resource(work: BranchWork, member: BlockDatabase) -> BranchBallot:

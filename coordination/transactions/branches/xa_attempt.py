@@ -11,7 +11,7 @@ that the branch committed.
 """
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
@@ -167,9 +167,13 @@ class XaAttempt:
         refusal: why the branch votes no.
         error: why the branch cannot vote at all (BranchBusy or InDoubt).
         wrote: False if the body wrote nothing.
+
+    A subclass that takes over an open transaction calls `adopt` from its `open`, and uses
+    `attempt_id` and `timeouts` to lock the branch. It may override the first three steps,
+    `is_written`, `before_seal`, `handle_failure` and `report_failure`.
     """
 
-    _is_written = False
+    is_written = False
     """Whether to pin a lock even if the transaction has only read."""
 
     def __init__(
@@ -201,7 +205,7 @@ class XaAttempt:
         self.ran = False
         self.wrote = True
         self.persisted = False
-        self._attempt_id = f"{self.branch_gid}/{secrets.token_hex(6)}"
+        self.attempt_id = f"{self.branch_gid}/{secrets.token_hex(6)}"
         self._enter_request: StatementBatch | None = None
         self._checks_witness_first = False
         self._session_state: Sequence[str] = ()
@@ -244,14 +248,19 @@ class XaAttempt:
             return False
         return True
 
+    def adopt(self, end_transaction: Callable[..., bool | None]) -> None:
+        """Take over a transaction that is open. `end_transaction` acts as its `__exit__`."""
+        self._block_commit()
+        self._stack.push(end_transaction)
+
     def enter(self) -> None:
         """Send the request for the branch's advisory lock, without waiting for the reply.
 
         The lock keeps other attempts from running the same branch. Call `open` first, which starts
         the database transaction.
         """
-        using, (limit, idle) = self.work.using, self._timeouts()
-        enter_request = Statement(ENTER, (self.branch_gid, self._attempt_id, limit, idle))
+        using, (limit, idle) = self.work.using, self.timeouts()
+        enter_request = Statement(ENTER, (self.branch_gid, self.attempt_id, limit, idle))
         if isolation.atomic_is_read_committed(using):
             self._enter_request = database.start(using, enter_request)
         elif self.participant.route is not None:
@@ -321,7 +330,7 @@ class XaAttempt:
                     # the enlistment changed the branch's row too
                     self.work = replace(self.work, form=Form.PREPARE)
         except Exception as error:  # noqa: BLE001 - any exception of a body is a no vote
-            self._handle_failure(error)
+            self.handle_failure(error)
 
     def begin(self) -> None:
         """Open the database transaction and request the branch's lock, without waiting.
@@ -368,14 +377,14 @@ class XaAttempt:
         using = self.work.using
         try:
             sql = commit_guards.commit_sql(
-                connections[using], prepare_as=prepare_as, is_written=self._is_written
+                connections[using], prepare_as=prepare_as, is_written=self.is_written
             )
         except CommitRefused as refusal:
             self._seal = refusal
             return database.start(using, Statement("SELECT 1"))  # the caller expects a request
         waiting = transaction_events.of(connections[using]).end_callbacks
         transaction_events.note_commit(waiting, transaction_events.CommitStatus.IN_DOUBT)
-        first = [*self._before_seal(), *self._save_result(), *map(Statement, sql.pin)]
+        first = [*self.before_seal(), *self._save_result(), *map(Statement, sql.pin)]
         final = [*before, Statement(sql.command), *after]
         self._seal = _Seal(sql, first_count=len(first), final=final, command_index=len(before))
         if self.participant.name in _read_only_participants:
@@ -391,7 +400,7 @@ class XaAttempt:
         seal = self._seal
         assert seal is not None
         if isinstance(seal, CommitRefused):
-            self._handle_failure(seal)
+            self.handle_failure(seal)
             return []
         try:
             replies = _replies(seal_request)[seal.first_count :]
@@ -404,7 +413,7 @@ class XaAttempt:
         except StatementError as error:
             if error.sqlstate == WROTE_NOTHING:
                 return self._wrote_nothing()
-            self._handle_failure(seal.sql.refusal_in(error) or error)
+            self.handle_failure(seal.sql.refusal_in(error) or error)
             return []
         except UNREACHABLE as error:
             self._mark_in_doubt(error)  # the work may or may not be durable
@@ -460,7 +469,7 @@ class XaAttempt:
         remaining_ms = int((self.context.remaining or 0) * 1000)
         return min(max(1, remaining_ms), TIMEOUT_MS_MAX)
 
-    def _timeouts(self) -> tuple[str, str]:
+    def timeouts(self) -> tuple[str, str]:
         """Return the statement and idle-in-transaction timeouts as PostgreSQL values, such as
         "500ms".
         """
@@ -475,10 +484,10 @@ class XaAttempt:
         """
         row = enter_request.replies()[-1].rows[0]
         if self._checks_witness_first and row[0] is None:
-            limit, idle = self._timeouts()
+            limit, idle = self.timeouts()
             params = {
                 "gid": self.branch_gid,
-                "attempt": self._attempt_id,
+                "attempt": self.attempt_id,
                 "limit": limit,
                 "idle": idle,
             }
@@ -498,7 +507,7 @@ class XaAttempt:
             spans.record_vote(span, Vote.YES if self.persisted else Vote.READ_ONLY)
         span.end()
 
-    def _before_seal(self) -> Sequence[Statement]:
+    def before_seal(self) -> Sequence[Statement]:
         """Take over the body's hooks, and return the statements that precede the seal."""
         if self._hooks is not None:
             callbacks = transaction_events.DetachedCallbacks()
@@ -548,18 +557,19 @@ class XaAttempt:
 
     def _seal_statement(self, *, require_writes: bool) -> Statement:
         signatures = self.context.stored_signatures() if self.context.signatures else None
-        return Statement(SEAL, (self.branch_gid, self._attempt_id, signatures, require_writes))
+        return Statement(SEAL, (self.branch_gid, self.attempt_id, signatures, require_writes))
 
     def _wrote_nothing(self) -> list[database.StatementResult]:
         _read_only_participants.add(self.participant.name)
         self.wrote = False
         return []
 
-    def _report_failure(self, error: Exception) -> None:
+    def report_failure(self, error: Exception) -> None:
+        """Pass the reason for a no vote to the site's error tracking."""
         sequel = self._retries.sequel(cause_of(self.work, error), self.context)
         capture_failure(self._retries.current, "prepare", error, sequel)
 
-    def _handle_failure(self, error: Exception) -> None:
+    def handle_failure(self, error: Exception) -> None:
         """Roll back after an exception in this attempt, and store why the branch votes no.
 
         A rollback cannot undo a COMMIT that the participant's code issued itself, so a query checks
@@ -574,9 +584,9 @@ class XaAttempt:
                 capture_failure(self.work, "prepare", error, Sequel.RETRY)
             return
         self.roll_back()
-        self._report_failure(error)
+        self.report_failure(error)
         try:
-            params = (self._attempt_id,)
+            params = (self.attempt_id,)
             rows = database.rows(self.work.using, COMMITTED_ITSELF, params)
             reason = self.context.refusal or self._describe(error)
         except (StatementError, *UNREACHABLE) as failure:

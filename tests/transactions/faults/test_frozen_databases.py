@@ -42,11 +42,11 @@ SELECT pid FROM pg_stat_activity
 WHERE datname = current_database() AND backend_type = 'client backend'"""
 
 
-def keep(stop: threading.Event) -> None:
+def schedule_continuations(stop: threading.Event) -> None:
     ContinuationScheduler().run(stop)
 
 
-def keep_results(stop: threading.Event) -> None:
+def maintain_results(stop: threading.Event) -> None:
     with ResultMaintainer("default").running():
         stop.wait()
 
@@ -56,7 +56,7 @@ def write_results(stop: threading.Event) -> None:
         retry_during_outage(TaskRow.objects.count, using="default")
 
 
-def enter_results(stop: threading.Event) -> None:
+def insert_results(stop: threading.Event) -> None:
     call = {"run_after": None, "enqueued_at": timezone.now().isoformat()}
     while not stop.wait(0.01):
         _insert_or_log(results.new_row("one", call), using="default")
@@ -73,7 +73,7 @@ class Freezing:
     def __init__(self, using: str) -> None:
         self.using = using
         self.pid = 0
-        self.waited_for = threading.Timer(30, self.thaw)
+        self.timeout = threading.Timer(30, self.thaw)
 
     def __call__(self) -> None:
         if not self.pid:
@@ -82,7 +82,7 @@ class Freezing:
 
     def stop(self) -> None:
         self.pid = ledger.execute(self.using, "SELECT pg_backend_pid()")[0][0]
-        self.waited_for.start()
+        self.timeout.start()
         os.kill(self.pid, signal.SIGSTOP)
 
     def thaw(self) -> None:
@@ -90,8 +90,8 @@ class Freezing:
 
     def end(self) -> None:
         """Resume the server process. Fails if the test was blocked until then."""
-        assert self.waited_for.is_alive()
-        self.waited_for.cancel()
+        assert self.timeout.is_alive()
+        self.timeout.cancel()
         self.thaw()
 
 
@@ -103,16 +103,16 @@ def _ledgers(transactional_db: None) -> Iterator[None]:
 
 
 @pytest.mark.sample(3)
-@pytest.mark.parametrize("begun", [alone, beside, step])
+@pytest.mark.parametrize("start_transaction", [alone, beside, step])
 @pytest.mark.parametrize("name", ["xa", "tcc"])
 def test_database_frozen_during_a_body_blocks_the_caller_only_until_the_deadline(
-    begun: Callable[..., DistributedTransaction],
+    start_transaction: Callable[..., DistributedTransaction],
     name: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(self_deadlock, "SERVER_GRACE_MS", 100)
     hooks["stop"] = freezing = Freezing("bank_a")
-    tx = begun(f"test.stopped.{name}", deadline=0.5)
+    tx = start_transaction(f"test.stopped.{name}", deadline=0.5)
     try:
         tx.submit()
     finally:
@@ -123,7 +123,7 @@ def test_database_frozen_during_a_body_blocks_the_caller_only_until_the_deadline
 
 
 @pytest.mark.parametrize(
-    ("name", "dies"),
+    ("name", "frozen_phase"),
     [
         ("test.saga.hold_b", "confirm"),
         ("test.saga.hold_b", "cancel"),
@@ -133,16 +133,16 @@ def test_database_frozen_during_a_body_blocks_the_caller_only_until_the_deadline
     ],
 )
 def test_database_frozen_after_the_decision_times_out_and_finishes_once(
-    name: str, dies: str, monkeypatch: pytest.MonkeyPatch
+    name: str, frozen_phase: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(self_deadlock, "SERVER_GRACE_MS", 100)
     monkeypatch.setattr(xa_attempt, "DECIDED_STATEMENT_MS", 400)
-    hooks[f"1.{dies}"] = freezing = Freezing(lookup(name).using)
+    hooks[f"1.{frozen_phase}"] = freezing = Freezing(lookup(name).using)
     tx = distributed_transaction("dying", protocol="saga")
-    if dies in ("action", "prepared"):
+    if frozen_phase in ("action", "prepared"):
         tx.enlist("test.saga.ship_a", pivot=True, step="pivot", cents=1)
     tx.enlist(name, step="1", cents=1)
-    tx.enlist("test.saga.home", step="2", cents=1, refuse=dies in ("cancel", "compensate"))
+    tx.enlist("test.saga.home", step="2", cents=1, refuse=frozen_phase in ("cancel", "compensate"))
     try:
         with suppress(TransactionAborted):
             tx.submit()
@@ -150,7 +150,7 @@ def test_database_frozen_after_the_decision_times_out_and_finishes_once(
         freezing.end()
 
     assert sweep_until_it_ended(tx.gid).heuristic == ""
-    assert journal().count(f"{dies} 1") == 1
+    assert journal().count(f"{frozen_phase} 1") == 1
 
 
 def test_timeout_after_the_decision_grows_with_each_attempt(
@@ -177,14 +177,14 @@ def test_database_frozen_after_a_failed_body_does_not_block_the_caller(
     def fails() -> None:
         ledger.execute("bank_a", "SELECT nothing FROM nowhere")
 
-    def rolls_back_and_dies() -> None:
+    def roll_back_and_freeze() -> None:
         type(connection).rollback(connection)
         if not freezing.pid:
             connection.set_autocommit(True)
             freezing.stop()
 
     monkeypatch.setattr(deadlines, "STATEMENT_MS", 500)
-    monkeypatch.setattr(connection, "rollback", rolls_back_and_dies)
+    monkeypatch.setattr(connection, "rollback", roll_back_and_freeze)
     hooks["stop"] = fails
     tx = beside("test.stopped.tcc")
     try:
@@ -203,14 +203,14 @@ def test_database_frozen_after_a_failed_body_does_not_block_the_caller(
         lambda stop: outboxes.job(stop).run(stop, "default"),
         partial(pending_deletions.job().run, using="default"),
         sweeps.run,
-        keep,
-        keep_results,
+        schedule_continuations,
+        maintain_results,
         write_results,
-        enter_results,
+        insert_results,
     ],
     ids=[
         *("outboxes", "removals", "sweeps", "continuations"),
-        *("kept-results", "written-results", "entered-results"),
+        *("maintained-results", "written-results", "inserted-results"),
     ],
 )
 def test_background_loop_continues_after_its_database_froze(
@@ -224,14 +224,15 @@ def test_background_loop_continues_after_its_database_froze(
     others, stop = sessions(), threading.Event()
     thread = threading.Thread(target=disconnected, args=(partial(duty, stop),))
     thread.start()
-    until(lambda: bool(sessions() - others), "it has connected")
+    until(lambda: bool(sessions() - others), "the loop has connected")
     frozen = sessions() - others
     for pid in frozen:
         os.kill(pid, signal.SIGSTOP)
     try:
-        until(lambda: bool(sessions() - others - frozen), "it has connected anew")
+        until(lambda: bool(sessions() - others - frozen), "the loop has reconnected")
     finally:
         for pid in frozen:
             os.kill(pid, signal.SIGCONT)
         stop.set()
         thread.join(20)
+    assert not thread.is_alive()

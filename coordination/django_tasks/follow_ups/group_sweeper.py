@@ -1,11 +1,13 @@
 """Finishes the groups whose last part no worker has noted, and prunes old groups."""
 
 import logging
-from datetime import timedelta
+from collections import defaultdict
+from collections.abc import Sequence
+from datetime import datetime, timedelta
 from typing import Final
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db.models import QuerySet
+from django.db.models import Count, OuterRef, Q, QuerySet, Subquery
 from django.utils import timezone
 
 from coordination import conf
@@ -15,6 +17,7 @@ from coordination.connections.django_db.replicas import is_replica
 from coordination.django_tasks.follow_ups import groups
 from coordination.django_tasks.follow_ups.tables import PartOutcome, TaskGroup, TaskPart
 from coordination.django_tasks.framework import InvalidTask
+from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import CoordinationError
 from coordination.observing.database_jobs import DatabaseJob
 from coordination.observing.polling_loop import DueWork
@@ -22,7 +25,7 @@ from coordination.observing.polling_loop import DueWork
 logger = logging.getLogger(__name__)
 
 TABLE: Final = TaskGroup._meta.db_table
-GROUPS_MAX: Final = 100
+GROUPS_MAX: Final = 500
 PAGES_MAX: Final = 10
 PRUNE_BATCH: Final = 10_000
 CHECK_MIN: Final = timedelta(seconds=2)
@@ -43,11 +46,15 @@ def step(using: str) -> int:
         return 0
     own = TaskGroup.objects.using(using).filter(node=conf.current().node)
     due = list(own.filter(check_at__lte=timezone.now()).order_by("check_at")[:GROUPS_MAX])
+    unfinished = [group for group in due if group.finished_at is None]
+    # First, so that a group whose final step is refused does not hold up the others.
+    _schedule_checks(unfinished, using)
+    waiting = _only_waiting(unfinished, using)
     for group in due:
-        if group.finished_at is None:
-            _check(group, own.filter(pk=group.pk, finished_at=None))
-        else:
+        if group.finished_at is not None:
             _prune(group, using)
+        elif group.pk not in waiting:
+            _check(group, own.filter(pk=group.pk, finished_at=None))
     return len(due)
 
 
@@ -67,10 +74,39 @@ def _has_groups(using: str) -> bool:
     return not is_replica(using) and has_table(using, TABLE)
 
 
-def _check(group: TaskGroup, same_group: QuerySet[TaskGroup]) -> None:
+def _schedule_checks(due: Sequence[TaskGroup], using: str) -> None:
     now = timezone.now()
-    # First, so that a group whose final step is refused does not hold up the others.
-    same_group.update(check_at=now + min(max((now - group.created_at) / 10, CHECK_MIN), CHECK_MAX))
+    ids_by_time = defaultdict(list)
+    for group in due:
+        ids_by_time[_next_check(now, age=now - group.created_at)].append(group.pk)
+    for check_at, ids in ids_by_time.items():
+        groups.open_groups(using).filter(pk__in=ids).update(check_at=check_at)
+
+
+def _next_check(now: datetime, *, age: timedelta) -> datetime:
+    """Return a multiple of `CHECK_MIN`, so that many groups are due together."""
+    latest = now + min(max(age / 10, CHECK_MIN), CHECK_MAX)
+    into_minute = timedelta(seconds=latest.second, microseconds=latest.microsecond)
+    return latest - into_minute % CHECK_MIN
+
+
+def _only_waiting(due: Sequence[TaskGroup], using: str) -> set[str]:
+    """Return ids of groups that have pending parts, none of which has ended or lacks its task."""
+    size_max = PAGES_MAX * groups.PAGE
+    ids = [group.pk for group in due if group.results_database == using and group.size <= size_max]
+    # A subquery, because a join could make the database read all tasks.
+    status = Subquery(TaskRow.objects.filter(pk=OuterRef("task_id")).values("status"))
+    pending = TaskPart.objects.using(using).filter(group_id__in=ids, outcome=PartOutcome.PENDING)
+    is_unfinished = Q(status__in=("READY", "RUNNING"))
+    counts = (
+        pending.alias(status=status)
+        .values_list("group_id")
+        .annotate(parts=Count("pk"), unfinished=Count("pk", filter=is_unfinished))
+    )
+    return {group_id for group_id, parts, unfinished in counts if parts == unfinished}
+
+
+def _check(group: TaskGroup, same_group: QuerySet[TaskGroup]) -> None:
     try:
         cursor = _scan(group, group.scanned_to)
         if not groups.finish_if_done(group) and cursor != group.scanned_to:

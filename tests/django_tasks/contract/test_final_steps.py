@@ -6,7 +6,8 @@ from functools import partial
 
 import psutil
 import pytest
-from django.db import transaction
+from django.db import connection, transaction
+from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from coordination.django_tasks import cancel, enqueue_many, retry, stop
@@ -243,3 +244,33 @@ def test_part_waits_neither_for_its_group_nor_for_another_part(database, name, d
         at_once(lambda: attempt_next(database, name) or advance(database, first))
 
     assert TaskPart.objects.get(task_id=first.id).outcome == 1
+
+
+def test_groups_that_only_wait_share_their_statements(database, declare, after):
+    task = declare().using(run_after=timezone.now() + timedelta(hours=1))
+
+    def statements_after_adding(count):
+        for _ in range(count):
+            enqueue_many(task, [RETURN] * 2, then=after.finish)
+        long_ago = timezone.now() - timedelta(minutes=10)
+        TaskGroup.objects.update(check_at=long_ago, created_at=long_ago)
+        with CaptureQueriesContext(connection) as queries:
+            group_sweeper.step("default")
+        assert not TaskGroup.objects.filter(check_at__lte=timezone.now()).exists()
+        return len(queries)
+
+    for_one = statements_after_adding(1)
+
+    assert statements_after_adding(30) <= for_one
+
+
+def test_sweeper_finishes_a_group_among_those_that_wait(anywhere, declare, after):
+    task = declare().using(run_after=timezone.now() + timedelta(hours=1))
+    _, ended, half_ended = (enqueue_many(task, [RETURN] * 2, then=after.finish) for _ in range(3))
+    ids = [result.id for result in (*ended, half_ended[1])]
+    # As after a cancel whose caller was killed at the commit.
+    TaskRow.objects.using(anywhere.database).filter(pk__in=ids).update(status="FAILED")
+    sweep(anywhere)
+
+    assert after.counts() == [(0, 2)]
+    assert TaskPart.objects.using(anywhere.database).filter(outcome=0).count() == 3

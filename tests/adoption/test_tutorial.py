@@ -215,23 +215,26 @@ def test_tutorial_needs_at_most_15_lines_of_wiring():
     assert 0 < len([line for line in lines if line and not line.startswith("#")]) <= 15
 
 
-def test_examples_of_the_readme_work_in_a_new_project(installed, tmp_path):
-    reader = TutorialReader(tmp_path, installed.environment)
+def test_examples_of_the_readme_work_in_a_new_project(installed, chromium, tmp_path):
+    reader = TutorialReader(tmp_path, installed.environment | {"UVICORN_PORT": str(free_port())})
     reader.activation = f". {installed.folder}/venv/bin/activate; "
     with ExitStack() as cleanup:
         admin = cleanup.enter_context(closing(connect("postgres")))
         for name in README_DATABASES:
             cleanup.callback(drop_database, admin, os.environ["DATABASE_URL"], name)
-        cleanup.callback(reader.stop, CONCORD_RUN)
+        cleanup.callback(lambda: [reader.stop(command) for command in list(reader.processes)])
         cleanup.callback(lambda: print(reader.terminals()))
 
         reader.follow(*readme_blocks("Install"))
         # An earlier Ctrl-C could reach a process that still ignores it.
         until(lambda: "started observe" in reader.terminals(), "it has started", within_s=WAIT_S)
+        with signed_in(reader, chromium, "/concord/", indicator="Polling") as page:
+            expect(page.locator("h1")).to_have_text("No problem is known", timeout=WAIT_S * 1000)
         check_celery_example(reader)
         check_task_example(reader)
         check_lock_example(reader)
         check_atomic_example(reader)
+        check_participant_example(reader)
 
     assert "Traceback" not in reader.terminals()
     assert reader.warnings() == []
@@ -316,6 +319,18 @@ def check_atomic_example(reader):
 
     reader.follow(example)
     assert all(has_user(database, "dan") for database in README_DATABASES)
+
+
+def check_participant_example(reader):
+    settings, participant, example = readme_blocks("Run a step in a Celery worker")
+    reader.follow(settings, participant)
+    reader.start(CONCORD_RUN)
+
+    roll_back(reader, example)
+    assert not any(has_user(database, "eve") for database in README_DATABASES)
+
+    reader.follow(example)
+    until(lambda: all(has_user(database, "eve") for database in README_DATABASES), within_s=WAIT_S)
 
 
 OWN_DASHBOARD = {

@@ -11,6 +11,7 @@ from kombu import serialization
 
 from coordination.connections import celery_compat
 
+_REGISTRY: Final[Any] = serialization.registry  # type: ignore[attr-defined]
 _PICKLE_NAMES: Final = re.compile("pickle|dill|python-serialize", re.IGNORECASE)
 _SAMPLE: Final = "concord"
 _SAMPLE_PICKLES: Final = tuple(
@@ -42,11 +43,11 @@ def pickles_among(accepted: Iterable[str]) -> list[str]:
 
 
 def _content_type(name: str) -> str:
-    return str(serialization.registry.name_to_type.get(name, name))
+    return str(_REGISTRY.name_to_type.get(name, name))
 
 
 def _serializer(name: str) -> str:
-    return str(serialization.registry.type_to_name.get(_content_type(name), name))
+    return str(_REGISTRY.type_to_name.get(_content_type(name), name))
 
 
 def _encode_sample(name: str) -> bytes:

@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Any, Final
 from weakref import WeakSet
 
+from coordination.connections import celery_patches
 from coordination.runtime import clock
 
 REVOKED_MAX: Final = 50_000
@@ -51,14 +52,14 @@ class RevocationListener:
 
 def apply_revocation(revocation: Mapping[str, Any]) -> None:
     """Make this process's worker drop the tasks that a `RevocationListener` was told of."""
-    from celery.worker import control, state
+    from celery.worker import control
     from kombu.utils.functional import maybe_list
 
     if clock.time_ms() - revocation["at_ms"] > REVOKED_MS:
         return
     commands: Any = control
     with suppress(TypeError, AttributeError, IndexError):  # a worker ignores a bad command, too
-        state.revoked.update(set(maybe_list(revocation["ids"]) or ()))
+        celery_patches.add_revoked_ids(maybe_list(revocation["ids"]) or ())
         if revocation["stamps"]:
             commands.revoke_by_stamped_headers(None, revocation["stamps"])
 

@@ -5,7 +5,7 @@ module, so it imports neither library before it needs them.
 """
 
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cache, partial, wraps
 from typing import Any, Final
@@ -249,6 +249,13 @@ def ignore_control_commands(consumer: Any, is_ignored: Callable[[Any], bool]) ->
     for step in consumer.steps:
         if step.name == "celery.worker.consumer.control.Control":
             step.box.node.handle_message = partial(handle, step.box.node.handle_message)
+
+
+def add_revoked_ids(task_ids: Iterable[str]) -> None:
+    """Make this process's worker drop these tasks, as if it had received their `revoke()`."""
+    from celery.worker import state
+
+    state.revoked.update(set(task_ids))
 
 
 def after_each_reconnect(consumer: Any, callback: Callable[[], None]) -> None:

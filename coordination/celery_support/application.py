@@ -35,6 +35,9 @@ _REDIS_TRANSPORT: Final = {
     "socket_keepalive": True,
 }
 
+_later_app: Any = None
+"""The project's current app, if it was created when another was already the default."""
+
 
 def install() -> None:
     """Add Concord's routes to the project's Celery app, or create an app if there is none.
@@ -52,11 +55,15 @@ def install() -> None:
 def adopt(app: Any) -> None:
     """Add Concord's task routes to a Celery app, and make it the default app of all threads.
 
-    If another app of the project is already the default, that app stays the default.
+    If another app of the project is already the default, that app stays the default unless it
+    turns out to have no broker (see `_prefer_app_with_broker`).
     """
+    global _later_app  # noqa: PLW0603 - like Celery's default app, it belongs to the process
     state: Any = _state
     if state.default_app is None or not _is_projects(state.default_app):
         app.set_default()
+    elif app is not state.default_app:
+        _later_app = app
     default_routes.install(app)
 
 
@@ -73,15 +80,17 @@ def import_projects_app() -> None:
     """Import the `celery.py` in the top-level package of the settings module, as `celery --app`
     does.
 
-    Do nothing if the project has already created its Celery app, or has no such module.
+    Import nothing if the project has already created its Celery app, or has no such module.
     """
     package, dot, _ = (settings.SETTINGS_MODULE or "").partition(".")
     if dot and not project_has_app() and find_spec(f"{package}.celery") is not None:
         import_module(f"{package}.celery")
+    _prefer_app_with_broker()
 
 
 def default_app() -> Any:
     """Return the app that a new thread would use, or None if there is none yet."""
+    _prefer_app_with_broker()
     state: Any = _state
     return state.default_app
 
@@ -93,8 +102,8 @@ def project_has_app() -> bool:
 
 def has_broker() -> bool:
     """Return whether a broker is configured. Celery's default, amqp://localhost, does not count."""
-    conf = current_app.conf
-    return bool(conf.broker_write_url or conf.broker_transport)
+    _prefer_app_with_broker()
+    return _names_broker(current_app)
 
 
 def has_malformed_broker_url(app: Any) -> bool:
@@ -111,6 +120,26 @@ def has_malformed_broker_url(app: Any) -> bool:
 def set_defaults(app: Any, defaults: dict[str, Any]) -> None:
     """Apply each of these Celery settings that the project has not set."""
     app.conf.update({key: it for key, it in defaults.items() if not celery_compat.is_set(app, key)})
+
+
+def _prefer_app_with_broker() -> None:
+    """Make the project's later app the default, if it has a broker and the default has none.
+
+    Celery gives the last app to the thread that created it, but the first to every other thread.
+    A project may configure that first app only in its workers, and send through the later one.
+    `adopt` cannot decide this, because it runs before an app is configured.
+    """
+    state: Any = _state
+    default = state.default_app
+    if _later_app is None or _later_app is default:
+        return
+    can_run_tasks = _names_broker(default) or default.conf.task_always_eager
+    if not can_run_tasks and _names_broker(_later_app):
+        _later_app.set_default()
+
+
+def _names_broker(app: Any) -> bool:
+    return bool(app.conf.broker_write_url or app.conf.broker_transport)
 
 
 def _is_projects(app: Any) -> bool:

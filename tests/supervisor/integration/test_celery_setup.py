@@ -1,7 +1,9 @@
 """The Celery app, routes and connections that a project gets without configuring them."""
 
 import os
+import re
 import sys
+from pathlib import Path
 
 import pytest
 from celery import Celery, current_app
@@ -79,6 +81,69 @@ def test_celery_module_is_found_although_the_project_does_not_import_it(tmp_path
     done = project.manage("concord", "run", "--dry-run")
 
     assert "(queues: orders.call; concurrency 2). Your own tasks" in done.stdout, done.stderr
+
+
+def two_apps(*, first: dict[str, object], created_in: str) -> dict[str, str]:
+    """Return the files of a project with a Celery app for workers and another for its tasks."""
+    apps = f"""
+from celery import Celery
+workers = Celery("workers", **{first!r})
+app = Celery("tasks", broker="memory://tasks")
+"""
+    return {f"orders/{created_in}.py": apps}
+
+
+APP_OF_A_THREAD = """
+from concurrent.futures import ThreadPoolExecutor
+import orders.{module}
+from celery import current_app
+from coordination.celery_support import application
+
+print(*ThreadPoolExecutor().submit(lambda: (application.has_broker(), current_app.main)).result())
+"""
+
+
+@pytest.mark.parametrize("module", ["models", "wsgi"])
+@pytest.mark.parametrize(
+    ("first", "expected"),
+    [
+        ({}, "True tasks"),
+        ({"broker": "memory://workers"}, "True workers"),
+        ({"task_always_eager": True}, "False workers"),
+    ],
+)
+def test_first_app_stays_the_default_only_if_it_can_run_tasks(
+    tmp_path: Path, module: str, first: dict[str, object], expected: str
+) -> None:
+    project = UserProject(tmp_path, files=two_apps(first=first, created_in=module))
+
+    done = project.shell(APP_OF_A_THREAD.format(module=module))
+
+    assert done.stdout == f"{expected}\n", done.stderr
+
+
+SAVED_TASKS = """
+from django.db import connection, transaction
+from orders.models import app
+
+with transaction.atomic(), connection.cursor() as cursor:
+    app.send_task("orders.mail")
+with connection.cursor() as cursor:
+    print(cursor.execute("SELECT task FROM concord_celery_message").fetchall())
+"""
+
+
+def test_outbox_and_doctor_use_the_second_app_if_the_first_has_no_broker(tmp_path: Path) -> None:
+    settings = "COORDINATION['CELERY_OUTBOX'] = True"
+    project = UserProject(tmp_path, settings, two_apps(first={}, created_in="models"))
+    project.manage("migrate")
+
+    sent = project.shell(SAVED_TASKS)
+    doctor = project.manage("concord", "doctor")
+
+    assert sent.stdout == "[('orders.mail',)]\n", sent.stderr
+    assert re.search(r"good +broker +memory://.*tasks", doctor.stdout), doctor.stderr
+    assert not project.tried_default_broker
 
 
 NO_BROKER = """

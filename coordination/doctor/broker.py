@@ -34,6 +34,15 @@ def celery_app() -> Any | None:
     return current_app if application.has_broker() or application.project_has_app() else None
 
 
+def app_to_probe() -> Any | None:
+    """Return `celery_app()`, unless it has no broker because it runs its tasks in the caller."""
+    if (app := celery_app()) is None:
+        return None
+    from coordination.celery_support import application
+
+    return None if app.conf.task_always_eager and not application.has_broker() else app
+
+
 def probe(app: Any) -> Probe:
     """Open one connection to the app's broker. An unreachable broker is reported, not raised."""
     from coordination.celery_support import application

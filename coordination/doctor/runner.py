@@ -40,7 +40,7 @@ def probe_all(*, deadline_ms: int) -> list[Probe]:
     for alias in conf.current().stores:
         optional[f"nodes {alias}"] = _bind(neighbours.probe, alias)
         optional[f"queues {alias}"] = _bind(queue_options.probe, alias)
-    if conf.current().celery_outbox and (app := broker.celery_app()) is not None:
+    if conf.current().celery_outbox and (app := broker.app_to_probe()) is not None:
         optional[celery_outbox.ROUTES] = _bind(celery_outbox.probe_routes, app)
         optional[celery_outbox.EVIDENCE] = _bind(celery_outbox.probe_evidence, app)
     probes = run_probes(_configured_probes() | optional, deadline_ms=deadline_ms)
@@ -108,7 +108,7 @@ def _configured_probes() -> dict[str, ProbeFunction]:
     coordinator = settings.transactions.using
     if coordinator in django_settings.DATABASES and database.is_postgresql(coordinator):
         by_name[transactions.NAME] = transactions.probe
-    app = broker.celery_app()
+    app = broker.app_to_probe()
     if app is not None:
         by_name["broker"] = _bind(broker.probe, app)
     return by_name

@@ -146,6 +146,17 @@ def test_outbox_and_doctor_use_the_second_app_if_the_first_has_no_broker(tmp_pat
     assert not project.tried_default_broker
 
 
+def test_doctor_does_not_try_celerys_default_broker_for_an_eager_app(tmp_path: Path) -> None:
+    module = "from celery import Celery\napp = Celery('orders', task_always_eager=True)"
+    settings = "COORDINATION['CELERY_OUTBOX'] = True"
+    project = UserProject(tmp_path, settings, {"orders/celery.py": module})
+
+    doctor = project.manage("concord", "doctor")
+
+    assert "database default" in doctor.stdout, doctor.stderr
+    assert not project.tried_default_broker
+
+
 NO_BROKER = """
 from celery import signature
 from coordination import InvalidArgument

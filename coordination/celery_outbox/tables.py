@@ -112,6 +112,8 @@ class CeleryBroker(models.Model):
     # Redis's count of evicted keys, and when the sweeper last saw it change.
     evictions = models.BigIntegerField(db_default=0)
     eviction_us = models.BigIntegerField(db_default=0)
+    # When a sweeper first planted the marker, or 0 if that was a sweeper of release 0.8.
+    since_us = models.BigIntegerField(db_default=0)
     # When a sweeper last watched this address.
     seen_us = models.BigIntegerField(db_default=0)
     # The address at which a sweeper reaches the same broker, if that is another one.

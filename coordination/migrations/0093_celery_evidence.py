@@ -39,6 +39,7 @@ class Migration(OnlineMigration):
         ),
         AddFieldWhereMissing("celerybroker", "evictions", models.BigIntegerField(db_default=0)),
         AddFieldWhereMissing("celerybroker", "eviction_us", models.BigIntegerField(db_default=0)),
+        AddFieldWhereMissing("celerybroker", "since_us", models.BigIntegerField(db_default=0)),
         AddFieldWhereMissing("celerybroker", "seen_us", models.BigIntegerField(db_default=0)),
         AddFieldWhereMissing(
             "celerybroker", "same_as", ExactTextField(db_default="", max_length=32)

@@ -74,6 +74,8 @@ class BrokerEvidence(NamedTuple):
     """It has evicted keys until this time."""
     is_hidden: bool = False
     """Whether it can lose messages without a sign."""
+    since_us: int = 0
+    """A loss before this time has left no sign, because no sweeper had marked the broker."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -126,8 +128,9 @@ class QueueEvidence:
         if message.sent_us < unclaimed_until_us or first_claim_us == NEVER:
             return True
         # It has waited for the first claiming worker, unless one without Concord came before.
-        has_failed = message.precedes(self.broker.loss_us) or message.sent_us < self.crash_us
-        return message.sent_us < first_claim_us and not has_failed
+        may_be_lost = message.precedes(max(self.broker.loss_us, self.broker.since_us))
+        may_have_failed = may_be_lost or message.sent_us < self.crash_us
+        return message.sent_us < first_claim_us and not may_have_failed
 
     def allowances(self, message: GoneMessage) -> dict[SweepReason, int]:
         """Return how many vanished messages, with this one among them, each failure explains."""

@@ -20,11 +20,11 @@ _SEE: Final = f"UPDATE concord_celery_broker SET seen_us = {{now}} {_OF_KEY} AND
 _SET_SAME: Final = f"UPDATE concord_celery_broker SET same_as = %(same_as)s {_OF_KEY}"
 _SET_SERVER: Final = f"UPDATE concord_celery_broker SET server_id = %(server_id)s {_OF_KEY}"
 _NOTE_LOSS: Final = f"UPDATE concord_celery_broker SET loss_us = {{now}} {_OF_KEY}"
+_NOTE_START: Final = f"UPDATE concord_celery_broker SET since_us = {{now}} {_OF_KEY}"
 _NOTE_EVICTIONS: Final = f"""
 UPDATE concord_celery_broker SET evictions = %(evictions)s, eviction_us = {{now}} {_OF_KEY}"""
-_READ: Final = (
-    f"SELECT server_id, loss_us, evictions, eviction_us FROM concord_celery_broker {_OF_KEY}"
-)
+_READ: Final = f"""
+SELECT server_id, loss_us, evictions, eviction_us, since_us FROM concord_celery_broker {_OF_KEY}"""
 _READ_ALL: Final = (
     f"SELECT node, same_as, seen_us > {{now}} - {UNWATCHED_US} FROM concord_celery_broker"
 )
@@ -45,6 +45,7 @@ class _BrokerRecord(NamedTuple):
     loss_us: int
     evictions: int
     eviction_us: int
+    since_us: int
 
 
 def addresses(app: Any) -> BrokerAddresses:
@@ -104,6 +105,8 @@ def check_for_loss(app: Any) -> BrokerEvidence:
         broker.read(partial(celery_markers.plant, name=name), timeout_s=TIMEOUT_S)
         if has_lost:  # a further loss before the planting has left no sign
             change(_NOTE_LOSS)
+    if not last_id:
+        change(_NOTE_START)
     if not known or known.server_id != server_id:
         change(_SET_SERVER, server_id=server_id)
     if known and known.evictions != (marker.evictions or 0):
@@ -115,6 +118,7 @@ def check_for_loss(app: Any) -> BrokerEvidence:
         loss_us=max((record.loss_us for record in records), default=0),
         eviction_us=max((record.eviction_us for record in records), default=0),
         is_hidden=marker.evictions is None,
+        since_us=max((record.since_us for record in records), default=0),
     )
 
 

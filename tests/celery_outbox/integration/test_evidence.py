@@ -190,6 +190,24 @@ def test_overdue_poll_of_redis_accounts_for_a_message(
     assert row("in the lost reply").state == state
 
 
+@pytest.mark.parametrize(("was_watched", "state"), [(False, "held"), (True, "handed_over")])
+def test_message_from_before_the_first_worker_is_held_if_a_loss_would_have_left_no_sign(
+    outbox, clocks, was_watched, state
+):
+    CeleryBroker.objects.all().delete()
+    if was_watched:
+        surroundings.watch()
+    clocks.advance_database(1)
+    outbox.drop("flushed")
+    clocks.advance_database(1)
+    surroundings.watch()
+    outbox.see_worker(up_us=0)
+
+    outbox.sweep_twice()
+
+    assert row("flushed").state == state
+
+
 @pytest.mark.parametrize(("hostname", "state"), [("live", "held"), ("theirs", "handed_over")])
 def test_worker_without_concord_is_found_by_remote_control(outbox, monkeypatch, hostname, state):
     monkeypatch.setattr(celery_consumers, "hostnames", lambda *_, **__: [hostname])

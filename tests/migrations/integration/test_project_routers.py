@@ -63,9 +63,10 @@ class Site:
     def __init__(self, folder, databases):
         self.folder = folder
         self.databases = databases
-        _, installation, _ = readme_blocks("Install")
+        _, installation, *_ = readme_blocks("Install")
         _, two_databases, _, example = readme_blocks("Commit to several databases")
-        self.settings = installation.text + two_databases.text
+        without_dashboard = installation.text.replace(', "concord_dashboard"', "")
+        self.settings = without_dashboard + two_databases.text
         self.example = example.text
 
     def configure(self, *routers, is_listed=True, more=""):

@@ -55,7 +55,7 @@ def test_every_waiter_names_the_holder_and_not_the_waiter_before_it(holder):
 
     for sentence in sentences:
         assert f"session {holder.info.backend_pid} (application psql, user " in sentence
-        assert "`UPDATE ledger SET amount = ? WHERE ? NOT IN (?, ?) ?`" in sentence
+        assert "`UPDATE ledger SET amount = ? WHERE ? NOT IN (?, ?)`" in sentence
         assert sentence.count("pg_terminate_backend") == 1
         assert "worker" not in sentence
 

@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-import sys
 
 import amqp
 import pytest
@@ -12,6 +11,7 @@ from django.db import connection
 from coordination import conf, queue
 from coordination.queues.inbox import repository
 from tests.released import extract, is_in_history
+from tests.support.adoption.matrix import RELEASED_PYTHON
 from tests.support.environment import lacks
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import one
@@ -61,7 +61,7 @@ def test_messages_keep_their_attempts_and_commit_once(q, node, settings, tmp_pat
     stores = {alias: settings.COORDINATION["STORES"][alias] for alias in ("redis", "rabbitmq")}
     options = {"NODE": conf.current().node, "DEFAULT": "redis", "STORES": stores}
     release = extract("0.7.0", tmp_path, "coordination")
-    command = [sys.executable, "-c", CONSUMER.format(options=options, name=q.name)]
+    command = [RELEASED_PYTHON, "-c", CONSUMER.format(options=options, name=q.name)]
     subprocess.run(command, cwd=release, env={"PATH": os.environ["PATH"]}, check=True)
     for id_ in "committed", "acked":
         put(id_, f"after {id_}")

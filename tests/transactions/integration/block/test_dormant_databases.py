@@ -75,7 +75,7 @@ def test_untouched_database_costs_one_call(settings):
         after = count_calls(nest)
         list_databases(settings)
 
-    assert before <= 700
+    assert before <= 740  # of which the oldest supported asgiref adds 80
     assert after - before <= len(tenants)
 
 

@@ -59,7 +59,8 @@ def write_results(stop: threading.Event) -> None:
 def insert_results(stop: threading.Event) -> None:
     call = {"run_after": None, "enqueued_at": timezone.now().isoformat()}
     while not stop.wait(0.01):
-        _insert_or_log(results.new_row("one", call), using="default")
+        insert = partial(results.insert, results.new_row("one", call), using="default")
+        _insert_or_log(insert, using="default")
 
 
 def sessions() -> set[int]:
@@ -223,12 +224,12 @@ def test_background_loop_continues_after_its_database_froze(
     pool.drop_all()  # the loop must open a connection
     others, stop = sessions(), threading.Event()
     thread = threading.Thread(target=disconnected, args=(partial(duty, stop),))
+    frozen: set[int] = set()
     thread.start()
-    until(lambda: bool(sessions() - others), "the loop has connected")
-    frozen = sessions() - others
-    for pid in frozen:
-        os.kill(pid, signal.SIGSTOP)
     try:
+        frozen = until(lambda: sessions() - others, "the loop has connected")
+        for pid in frozen:
+            os.kill(pid, signal.SIGSTOP)
         until(lambda: bool(sessions() - others - frozen), "the loop has reconnected")
     finally:
         for pid in frozen:

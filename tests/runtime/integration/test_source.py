@@ -87,6 +87,7 @@ def test_threads_that_start_on_demand_use_the_shared_class():
     assert found <= {
         "alerts/delivery.py",
         "alerts/mail.py",
+        "beats/reporter.py",
         "celery_outbox/relay.py",
         "celery_outbox/worker/recorder.py",
         "celery_outbox/worker/reporter.py",

@@ -73,6 +73,7 @@ def test_demo_shows_every_scene_and_stays_healthy(up, browser):
     with page.expect_popup(timeout=60_000) as popup:
         page.get_by_role("link", name="Open the task, and send it again").click(timeout=60_000)
     task = popup.value
+    task.wait_for_load_state()  # its script handles the button
     expect(task.locator("#failures")).to_contain_text("has no loyalty card")
     task.get_by_role("button", name="Send again").click()
     task.fill("dialog[open] [name=reason]", "The card exists now")

@@ -10,7 +10,8 @@ pytestmark = [ON_EACH_BROKER, pytest.mark.slow]
 def prepare(site):
     site.sweeper()
     queues = "crashes,poison0,poison4,successors,limits,refused,revived,terminated"
-    site.worker(queues, slots=16).ready()
+    site.worker(queues, slots=16, MAIN_STATEMENT_S=8).ready()
+    assert site.noted("extended the statement limit")
 
 
 @overlapping

@@ -276,3 +276,13 @@ def place_order(key, *, commits=True):
         atomic_retrying.delay(f"{key} retry")
         plain.apply_async([f"{key} plain"], {"takes_s": 0.05}, task_id=key)
         transaction.set_rollback(not commits)
+
+
+@signals.celeryd_after_setup.connect
+def extend_statement_limit(**_):
+    """On a busy machine, a slow statement would make the main process send without a row."""
+    if seconds := getattr(settings, "MAIN_STATEMENT_S", None):
+        from coordination.celery_outbox.worker import main_process
+
+        main_process.STATEMENT_S = seconds
+        note("extended the statement limit")

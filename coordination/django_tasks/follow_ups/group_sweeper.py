@@ -17,6 +17,7 @@ from coordination.connections.django_db.replicas import is_replica
 from coordination.django_tasks.follow_ups import groups
 from coordination.django_tasks.follow_ups.tables import PartOutcome, TaskGroup, TaskPart
 from coordination.django_tasks.framework import InvalidTask
+from coordination.django_tasks.row_states import OPEN_STATUSES
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import CoordinationError
 from coordination.observing.database_jobs import DatabaseJob
@@ -97,7 +98,7 @@ def _only_waiting(due: Sequence[TaskGroup], using: str) -> set[str]:
     # A subquery, because a join could make the database read all tasks.
     status = Subquery(TaskRow.objects.filter(pk=OuterRef("task_id")).values("status"))
     pending = TaskPart.objects.using(using).filter(group_id__in=ids, outcome=PartOutcome.PENDING)
-    is_unfinished = Q(status__in=("READY", "RUNNING"))
+    is_unfinished = Q(status__in=OPEN_STATUSES)
     counts = (
         pending.alias(status=status)
         .values_list("group_id")

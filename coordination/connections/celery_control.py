@@ -51,7 +51,7 @@ class RevocationListener:
 
 
 def apply_revocation(revocation: Mapping[str, Any]) -> None:
-    """Make this process's worker drop the tasks that a `RevocationListener` was told of."""
+    """Make this process's worker drop the tasks of a revocation from `RevocationListener`."""
     from celery.worker import control
     from kombu.utils.functional import maybe_list
 

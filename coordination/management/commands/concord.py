@@ -43,7 +43,7 @@ def _accept_after_subcommand(
             subparser._add_action(hidden)
 
 
-def _standing_in_for_workers(subcommand: str) -> AbstractContextManager[None]:
+def _worker_standby(subcommand: str) -> AbstractContextManager[None]:
     """Watch the queues of the waiting Celery workers, if `concord run` has chosen this process."""
     if subcommand not in STANDBY_HOSTS or (board := StandbyBoard.inherited()) is None:
         return nullcontext()
@@ -93,7 +93,7 @@ class Command(BaseCommand):
         """Run the selected subcommand, and exit with its status if that is not 0."""
         return_pooled_connections()  # most subcommands only wait for their threads
         application.import_projects_app()
-        with _standing_in_for_workers(options["subcommand"]):
+        with _worker_standby(options["subcommand"]):
             self._run_subcommand(options)
 
     def _run_subcommand(self, options: dict[str, Any]) -> None:

@@ -6,6 +6,7 @@ import shutil
 from collections.abc import Iterator
 
 import pytest
+from celery import current_app
 from django.conf import settings
 from django.contrib.auth.hashers import PBKDF2PasswordHasher
 from django.core.signals import setting_changed
@@ -86,6 +87,16 @@ def _close_own_connections() -> Iterator[None]:
     yield
     listener.stop_all()
     pool.drop_all()
+
+
+@pytest.fixture(autouse=True)
+def _forget_broker() -> Iterator[None]:
+    """Keep a test's own broker from the next test: Celery keeps the first one that it has used."""
+    yield
+    app = current_app._get_current_object()
+    app._pool = None
+    if "amqp" in vars(app):
+        app.amqp._producer_pool = None
 
 
 @pytest.fixture(autouse=True)

@@ -119,7 +119,7 @@ def _check_json_is_accepted(app: Any, settings: Settings) -> Iterator[CheckMessa
     from coordination.celery_support import application, default_routes
     from coordination.connections import celery_serializers
 
-    serves_calls = bool(settings.continuations or (settings.signing and settings.signing.callers))
+    serves_calls = bool(settings.continuations) or settings.has_callers
     if celery_serializers.accepts(app, "json") or app.conf.task_always_eager:
         return
     if celery_serializers.may_require_signatures(app):

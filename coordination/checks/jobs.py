@@ -125,7 +125,7 @@ def _background_writers(settings: Settings) -> Iterator[tuple[str, Collection[st
         "@once": TASK_MODULES.mention("@once", "@coordination.once"),
         "a write-back cache": cache_aliases("WriteBackCache"),
         "the shared beat scheduler": _has_shared_beat(),
-        "the Celery API": settings.continuations or (settings.signing and settings.signing.callers),
+        "the Celery API": settings.continuations or settings.has_callers,
     }
     yield from ((name, usual) for name, is_used in in_use.items() if is_used)
     coordinator = settings.transactions.using

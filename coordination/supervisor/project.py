@@ -29,7 +29,7 @@ def read_facts(*, strict: bool = False) -> ProjectFacts:
         has_postgresql=database.is_postgresql(settings.transactions.using),
         has_peers=bool(settings.peers),
         has_worker_participants=any(node == settings.node for _, node in settings.participants),
-        has_callers=bool(settings.signing and settings.signing.callers),
+        has_callers=settings.has_callers,
         has_write_back_cache=bool(cache_aliases("WriteBackCache")),
         task_queues=task_queues(),
         consumers={key: each.path for key, each in declared_consumers(strict=strict).items()},

@@ -305,6 +305,11 @@ class Settings:
         """``history_ms`` in days."""
         return self.history_ms / 86_400_000
 
+    @property
+    def has_callers(self) -> bool:
+        """Whether SIGNING names a service that may call Concord's Celery tasks."""
+        return bool(self.signing and self.signing.callers)
+
     def node_of_participant(self, name: str) -> str | None:
         """Return the service (node) whose Celery workers run the transaction participant `name`.
 

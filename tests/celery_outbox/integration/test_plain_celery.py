@@ -50,6 +50,7 @@ def assert_same_as_plain_celery(request, site):
 
 
 @pytest.mark.core
+@pytest.mark.guarantee(name="same-as-celery")
 def test_short_workload_is_the_same_as_with_plain_celery(request):
     assert_same_as_plain_celery(request, QUICK)
 

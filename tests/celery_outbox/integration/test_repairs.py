@@ -30,7 +30,7 @@ def state(site, task_id):
     return site.call(f"app.AsyncResult({task_id!r}).state")
 
 
-@pytest.mark.guarantee(name="celery-outbox")
+@pytest.mark.guarantee(name="celery-repairs")
 @overlapping
 def test_failed_task_starts_anew_under_its_id_and_its_chain_goes_on(site):
     site.call("""
@@ -115,7 +115,7 @@ def test_what_argsrepr_hides_stays_hidden_in_retries_and_errors(site):
     assert (shown[1][0], shown[1][2]) == ("LookupError: [redacted] is not repaired", "(***)")
 
 
-@pytest.mark.guarantee(name="celery-outbox")
+@pytest.mark.guarantee(name="celery-repairs")
 @pytest.mark.parametrize("has_copy", [True, False])
 @overlapping
 def test_discard_ends_a_task_and_fails_its_chord(site, has_copy):

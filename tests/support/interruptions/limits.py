@@ -23,6 +23,7 @@ REQUEST_LIMITS = (
     "coordination.caches.client.delete_on_commit.COMMIT_WAIT_MS",
     "coordination.celery_outbox.portable_sql.DEADLINE_MS",
     "coordination.celery_outbox.sweeper.surroundings.TIMEOUT_S",
+    "coordination.celery_outbox.worker.broker_reports.TIMEOUT_S",
     "coordination.health.monitor.COLD_WAIT_S",
     "coordination.health.tracker.DEADLINE_MS",
     "coordination.metrics.queries.DEADLINE_MS",

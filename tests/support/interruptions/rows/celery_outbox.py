@@ -9,7 +9,7 @@ from kombu.exceptions import OperationalError
 from psycopg.errors import QueryCanceled
 
 from coordination import conf, once
-from coordination.celery_outbox import queue_workers
+from coordination.celery_outbox import queue_workers, row_changes
 from coordination.celery_outbox.core.states import UNFINISHED
 from coordination.celery_outbox.once import running
 from coordination.celery_outbox.portable_sql import PortableSql
@@ -47,6 +47,7 @@ class OutboxScene(Scene):
         self.patch.setattr(publishing, "_paused_until", 0.0)
         consumers.cache.clear()
         self.patch.setattr(due_rows, "CHECK_S", 0.0)
+        self.patch.setattr(due_rows, "CHECK_SHARE", 1.0)
         self.patch.setattr(due_rows, "_check_at", {})
         self.shop = LocalApp(task_default_queue=self.name, result_backend=None)
         self.stack.callback(self.shop.app.close)
@@ -60,6 +61,12 @@ class OutboxScene(Scene):
             self.runs.append(value)
 
         self.note = note
+        self.announce_worker()
+
+    def announce_worker(self):
+        # It is seen in the future, because its lease must outlast the cell.
+        worker = WorkerSighting(worker="w", up_us=2 * HOUR_US, ago_us=-HOUR_US, is_receiving=True)
+        queue_workers.record(worker, [self.name])
 
     def take(self):
         channel = self.world.broker.default_channel
@@ -124,6 +131,19 @@ class SavedRow(OutboxScene):
         job.step("default")
 
 
+class UnknownWorker(SavedRow):
+    """No worker is known to claim, so an unconfirmed publish is held. An operator sends it."""
+
+    label = "celery_sweeper.unknown_worker"
+
+    def announce_worker(self):
+        pass
+
+    def recover(self):
+        row_changes.send_again(self.rows.filter(state="held"))
+        return super().recover() and not self.rows.filter(state="held").exists()
+
+
 class VanishedTask(OutboxScene):
     """The sweeper does its second check of a message, and of a dead worker's run."""
 
@@ -131,9 +151,6 @@ class VanishedTask(OutboxScene):
 
     def set_up(self):
         super().set_up()
-        # It is seen in the future, because its lease must outlast the cell.
-        worker = WorkerSighting(worker="w", up_us=2 * HOUR_US, ago_us=-HOUR_US, is_receiving=True)
-        queue_workers.record(worker, [self.name])
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(publishing, "publish_as_caller", lambda *_, **__: None)
             self.note.delay("vanished")
@@ -256,6 +273,7 @@ ROWS = [
     ),
     *rows(Delay, "atomic", after=("first", "second", "write"), raises=(Error,)),
     *rows(SavedRow, "step", after=("first", "second"), only=BOTH_BROKERS),
+    *rows(UnknownWorker, "step", after=("first", "second"), only=BOTH_BROKERS),
     *rows(VanishedTask, "step", after=("crashed", "vanished", (0, 1), (1, 0))),
     *rows(BrokerWatch, "watch", after=True, only=BOTH_BROKERS),
     *rows(PlainRun, "run", after=("successor", "task", "succeeded")),

@@ -72,7 +72,9 @@ _FENCE: Final = row_sql.update(
 _MAY_END: Final = f"""
 id = %(id)s AND (
     {allows(MessageEvent.END_RUN)} OR {allows(MessageEvent.END_LAST_RUN)} AND owner = %(owner)s)"""
-_REVOCABLE: Final = "task_id {among} AND COALESCE(node, '') = %(node)s"
+# Celery also lists an expired task as revoked, just before it reports the expiry.
+_REVOCABLE: Final = """task_id {among} AND COALESCE(node, '') = %(node)s
+    AND (expires_us = 0 OR expires_us > {now})"""
 _RENEW: Final = f"""
 UPDATE {INDEXED_TABLE}
 SET due_us = {{greatest}}(due_us, {LEASE_END}), is_suspect = false, ended_us = 0, error = '',

@@ -233,3 +233,13 @@ def test_holds_of_a_silent_worker_end_in_every_database(outbox, shop, clocks):
     surroundings.watch()
 
     assert held.get().due_us == clocks.now_us
+
+
+def test_expired_task_among_celerys_revoked_ids_is_left_to_its_own_ending(outbox, clocks):
+    outbox.send("expired", "in time", "without expiry")
+    rows("expired").update(expires_us=clocks.now_us)
+    rows("in time").update(expires_us=clocks.now_us + 1)
+
+    ClaimedMessages("default").revoke(["expired", "in time", "without expiry"])
+
+    assert named(state="revoked") == ["in time", "without expiry"]

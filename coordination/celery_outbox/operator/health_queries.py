@@ -20,6 +20,7 @@ from coordination.celery_outbox.core.symptoms import (
 )
 from coordination.celery_outbox.operator import databases
 from coordination.celery_outbox.operator.samples import by_due, ended_since
+from coordination.celery_outbox.operator.unstarted_rows import unstarted
 from coordination.celery_outbox.row_changes import messages
 from coordination.celery_outbox.tables import CeleryMessage, CeleryWorker
 
@@ -53,7 +54,8 @@ class OutboxSymptoms:
     def unsent(self, *, after_ms: int) -> list[RowGroup]:
         """Return the saved rows that have waited this long."""
         columns = ("queue", "task", "error", "created_us", "sent_us", "started_us", "due_us")
-        sample = by_due(self.using, CeleryState.SAVED).values_list(*columns)[: SAMPLE_ROWS + 1]
+        (saved,) = unstarted(self.using, CeleryState.SAVED, now_us=self.now_us)
+        sample = saved.values_list(*columns)[: SAMPLE_ROWS + 1]
         waiting = []
         for queue, task, stored_error, created_us, sent_us, started_us, due_us in sample:
             error = "" if stored_error in list(LossReason) else stored_error

@@ -10,7 +10,7 @@ from coordination.celery_outbox.core import backlogs
 from coordination.celery_outbox.core.backlogs import QueueBacklog
 from coordination.celery_outbox.core.loss_rules import HOLD_US, LEASE_US
 from coordination.celery_outbox.core.states import CeleryState
-from coordination.celery_outbox.operator.samples import by_due
+from coordination.celery_outbox.operator.unstarted_rows import unstarted
 from coordination.celery_outbox.tables import CeleryMessage
 
 BACKLOG_ROWS: Final = 2_000
@@ -24,8 +24,8 @@ FROM ({rows}) part GROUP BY queue"""
 
 def read_backlogs(using: str, now_us: int) -> dict[str, QueueBacklog]:
     """Return the backlog of each queue with unstarted tasks. Raises `DATABASE_ERRORS`."""
-    states = (CeleryState.SAVED, CeleryState.SENT)
-    return backlogs.add_up(_of_state(by_due(using, state), now_us) for state in states)
+    by_state = unstarted(using, CeleryState.SAVED, CeleryState.SENT, now_us=now_us)
+    return backlogs.add_up(_of_state(rows, now_us) for rows in by_state)
 
 
 def _of_state(rows: QuerySet[CeleryMessage], now_us: int) -> dict[str, QueueBacklog]:

@@ -23,7 +23,7 @@ FULL_EVERY_S: Final = 60.0
 OLD_TRANSACTIONS: Final = 100
 
 # Unlike the views, these functions are seldom revoked. Autovacuum has no user, and keeps no rows.
-_HAS_OLD_SNAPSHOT: Final = f"""
+HAS_OLD_SNAPSHOT: Final = f"""
 EXISTS (
     SELECT FROM pg_stat_get_activity(NULL)
     WHERE age(backend_xmin) > {OLD_TRANSACTIONS} AND usesysid IS NOT NULL
@@ -85,7 +85,7 @@ def poll_sql(node: str, *, is_enabled: bool) -> str:
     next_due = f"SELECT to_timestamp(LEAST(min(({first})), {unreported}) / 1e6) FROM ({_STATES}) s"
     if not is_enabled:  # the hint affects all that is polled, and the table no longer grows
         return next_due
-    return f"SELECT CASE WHEN {_HAS_OLD_SNAPSHOT} THEN now() ELSE ({next_due}) END {BY_INDEX}"
+    return f"SELECT CASE WHEN {HAS_OLD_SNAPSHOT} THEN now() ELSE ({next_due}) END {BY_INDEX}"
 
 
 @dataclass(slots=True)
@@ -100,7 +100,7 @@ class DueSearch:
     def find(self) -> tuple[FirstDue, int]:
         """Return the first due times, and the database's time. Raises `DATABASE_ERRORS`."""
         sql = PortableSql(self.using)
-        is_costly = sql.is_postgresql and sql.value(f"SELECT {_HAS_OLD_SNAPSHOT}")
+        is_costly = sql.is_postgresql and sql.value(f"SELECT {HAS_OLD_SNAPSHOT}")
         ((now_us, *found),) = sql.rows(_FIRST_DUE, **self._start_us(is_costly=is_costly))
         self._floors_us = {
             kind: min(now_us - OVERLAP_US, now_us if due_us is None else due_us)

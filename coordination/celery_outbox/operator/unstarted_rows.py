@@ -17,7 +17,7 @@ from coordination.celery_outbox.tables import CeleryMessage
 from coordination.runtime import clock
 
 FULL_EVERY_S: Final = 300.0
-"""For rows that commit late. The sweeper finds them sooner, and its attempt makes them due anew."""
+"""How often a read includes the skipped range, where a long transaction may have added a row."""
 
 
 class _Floor(NamedTuple):

@@ -21,11 +21,11 @@ from coordination.exceptions import DecryptionFailed
 
 COPY_ROWS: Final = 25
 """How many payloads are in memory at a time."""
-_START_ANEW: Final = f"""
+_START_OVER: Final = f"""
 broker = CASE WHEN reason = '{SweepReason.OTHER_BROKER}' THEN '' ELSE broker END,
 reason = '{SweepReason.OPERATOR}', losses = 0, crashes = 0, ended_us = 0"""
 _SEND_AGAIN: Final = row_sql.update(
-    MessageEvent.SEND_AGAIN, f"{_START_ANEW}, {RESEND}", where="id {among}"
+    MessageEvent.SEND_AGAIN, f"{_START_OVER}, {RESEND}", where="id {among}"
 )
 _SUPERSEDE: Final = row_sql.update_only(
     MessageEvent.SUPERSEDE, f"payload = NULL, reason = '{SweepReason.OPERATOR}'", where="id {among}"

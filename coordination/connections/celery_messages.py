@@ -20,7 +20,7 @@ from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
 
 FIRST_TRY_HEADER: Final = "concord_after_failure"
-"""Marks the message of a task that has failed before, and starts anew."""
+"""Marks the message of a task that has failed before, and starts over."""
 EXPIRED_HEADER: Final = "concord_discarded"
 """Marks a message that is sent only to be revoked."""
 _LONG_AGO: Final = "2000-01-01T00:00:00+00:00"

@@ -32,7 +32,7 @@ CHANGES: Final = {
         rule=_("Only failed, lost and held tasks whose arguments are stored can be sent again."),
         effect=_(
             "A failed or lost task may have done part of its work, which it then repeats. A failed "
-            "task keeps its id, its retries start anew, and its chain goes on. A chord that has "
+            "task keeps its id, its retries start over, and its chain goes on. A chord that has "
             "already failed stays failed."
         ),
         title=ngettext_lazy("Send {count} task again", "Send {count} tasks again", "count"),

@@ -53,7 +53,7 @@ def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[st
     # The task must not pass these on. The main process may share the dict, and still needs them.
     visible = {k: v for k, v in request.items() if k not in requests.PRIVATE_KEYS}
     if request.get(FIRST_TRY_HEADER):
-        run_task = partial(_run_anew, task, run_task)
+        run_task = partial(_run_after_failure, task, run_task)
     is_unrecorded = request.get(requests.GRANT_KEY, True) is None
     if row is None or is_unrecorded or row.using not in connections.settings:
         return _run(MessageRun(), partial(run_task, visible))
@@ -79,8 +79,10 @@ def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[st
     return outcome
 
 
-def _run_anew(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[str, Any]) -> Any:
-    failed_runs.start_anew(task, request)
+def _run_after_failure(
+    task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[str, Any]
+) -> Any:
+    failed_runs.start_over(task, request)
     return run_task(request)
 
 

@@ -30,7 +30,7 @@ def describe(error: BaseException, request: Mapping[str, Any], row_id: str) -> s
         return ""
 
 
-def start_anew(task: Any, request: dict[str, Any]) -> None:
+def start_over(task: Any, request: dict[str, Any]) -> None:
     """Remove what the task's earlier failure has left to its result and to its chain."""
     # The chord has counted that failure, and would count this run as another of its parts.
     celery_calls.leave_chord(request)

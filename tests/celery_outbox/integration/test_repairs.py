@@ -32,7 +32,7 @@ def state(site, task_id):
 
 @pytest.mark.guarantee(name="celery-repairs")
 @overlapping
-def test_failed_task_starts_anew_under_its_id_and_its_chain_goes_on(site):
+def test_failed_task_starts_over_under_its_id_and_its_chain_goes_on(site):
     site.call("""
         first = broken.si("chain").set(task_id="first", queue="chain", expires=600)
         first.link_error(errback.si("chain errback").set(queue="chain"))

@@ -11,15 +11,9 @@ import pytest
 
 from config.command_line import DEPLOYMENT_VARIABLES
 from config.servers.ports import free_port
+from tests.support.process_trees import arguments_of
 
 ROOT = Path(__file__).resolve().parents[2]
-
-
-def arguments_of(process: psutil.Process) -> list[str]:
-    try:
-        return process.cmdline()
-    except psutil.NoSuchProcess:
-        return []
 
 
 def unconfigured_environment() -> dict[str, str]:

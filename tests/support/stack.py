@@ -2,10 +2,7 @@
 
 import sys
 from collections.abc import Mapping
-from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-
-import psutil
 
 from config.servers import Servers
 
@@ -23,25 +20,6 @@ COMMANDS: dict[str, tuple[str, ...]] = {
     "sweep": ("manage.py", "concord", "sweep"),
     "observe": ("manage.py", "concord", "observe"),
 }
-
-
-@contextmanager
-def frozen_process(pid):
-    """Suspend a process and its children for the duration of the block."""
-    parent = psutil.Process(pid)
-    parent.suspend()
-    family = [parent, *parent.children(recursive=True)]
-    try:
-        _signal_all(family, psutil.Process.suspend)
-        yield
-    finally:
-        _signal_all(family, psutil.Process.resume)
-
-
-def _signal_all(processes, send):
-    for process in processes:
-        with suppress(psutil.NoSuchProcess):
-            send(process)
 
 
 @dataclass

@@ -6,7 +6,8 @@ import pytest
 
 from tests.support.app.like_macos import LIKE_MACOS
 from tests.support.deadlines import GENEROUS_S
-from tests.support.supervisor.projects import UserProject, assert_all_exit
+from tests.support.process_trees import assert_all_exit
+from tests.support.supervisor.projects import UserProject
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,8 @@ import sys
 import pytest
 
 from tests.support.app.like_macos import LIKE_MACOS
-from tests.support.supervisor.projects import assert_all_exit, in_background
+from tests.support.process_trees import assert_all_exit
+from tests.support.supervisor.projects import in_background
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,8 @@ import psutil
 import pytest
 
 from config.servers.ports import free_port
-from tests.support.make_up import ROOT, Up, arguments_of, up
+from tests.support.make_up import ROOT, Up, up
+from tests.support.process_trees import arguments_of, signal_all
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -31,6 +32,12 @@ PARTS = {
 def assert_gone(processes: list[psutil.Process]) -> None:
     _, alive = psutil.wait_procs(processes, timeout=30)
     assert not alive
+
+
+def interrupt_if_in_foreground(process: psutil.Process) -> None:
+    """Signal the process if a terminal's Ctrl-C would reach it."""
+    if os.getpgid(process.pid) == os.getpgid(0):
+        process.send_signal(signal.SIGINT)
 
 
 @pytest.mark.timeout(240)
@@ -54,9 +61,8 @@ def test_a_part_that_dies_is_started_again_and_ctrl_c_leaves_no_process(up: Up) 
         if "sweep was killed by signal 9; restarting it" in line:
             break
     family = up.family()
-    # Signal the whole foreground group, as a terminal does.
-    for process in [up.make, *(p for p in family if os.getpgid(p.pid) == os.getpgid(0))]:
-        process.send_signal(signal.SIGINT)
+    up.make.send_signal(signal.SIGINT)
+    signal_all(family, interrupt_if_in_foreground)
     assert_gone(family)
 
 

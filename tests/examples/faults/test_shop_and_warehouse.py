@@ -11,7 +11,8 @@ import pytest
 
 from tests.support.connections.own_redis import own_redis
 from tests.support.examples.payments import serving_provider
-from tests.support.examples.projects import ROOT, ExampleProject, kill_tree, new_database_url
+from tests.support.examples.projects import ROOT, ExampleProject, new_database_url
+from tests.support.process_trees import arguments_of, kill_tree
 from tests.support.scratch_databases import migrated_template
 from tests.support.waiting import until
 
@@ -98,7 +99,7 @@ def wait_for_blocked_write(url, table):
 
 def prepare_worker(supervisor):
     children = psutil.Process(supervisor.pid).children()
-    return next(each for each in children if "prepare" in " ".join(each.cmdline()))
+    return next(each for each in children if "prepare" in " ".join(arguments_of(each)))
 
 
 def assert_charges_are_recorded(site):

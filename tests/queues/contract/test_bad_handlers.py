@@ -17,12 +17,12 @@ from coordination.exceptions import HandlerTimeout
 from coordination.queues.client.execution import workers
 from coordination.security import failures
 from tests.support.databases import ALIASES
+from tests.support.process_trees import assert_all_exit
 from tests.support.queues import agents
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import DEADLINE_S, one
 from tests.support.queues.effects import effects
 from tests.support.queues.stores import SQLITE
-from tests.support.supervisor.projects import assert_all_exit
 from tests.support.waiting import hold_gil, pass_time, until
 
 __all__ = ["effects"]

@@ -17,15 +17,15 @@ import signal
 import subprocess
 import sys
 from collections import Counter
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 
-import psutil
 import psycopg
 import pytest
 
 from config.servers import Servers
 from config.servers.errors import ServerError
 from tests.support.connections.plain_postgresql import PlainServer
+from tests.support.process_trees import kill_tree
 from tests.support.scratch_databases import migrated_template, scratch_database
 from tests.support.supervisor.projects import UserProject
 from tests.support.waiting import until
@@ -112,11 +112,8 @@ def running(project, *arguments):
         try:
             yield process
         finally:
-            with suppress(psutil.NoSuchProcess):
-                if process.poll() is None:
-                    for child in psutil.Process(process.pid).children():
-                        child.kill()
-            process.kill()
+            if process.poll() is None:
+                kill_tree(process.pid)
 
 
 def crash(servers):

@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 
+import psutil
 import pytest
 
 from tests.support.environment import lacks
@@ -39,8 +40,11 @@ def test_orphans_are_reaped_and_a_signal_ends_a_command_that_is_loading(as_pid_1
     with as_pid_1(name, {"orders/apps.py": ENDLESS_IMPORT}) as running:
         running.wait_for("loading")
         (init,) = running.children()
-        until(lambda: "sleep" in [each.name() for each in init.children()], "there is an orphan")
-        orphan = next(each for each in init.children() if each.name() == "sleep")
+        orphan, *_ = until(
+            lambda: [each for each in init.children() if each.name() == "sleep"],
+            "there is an orphan",
+            retry_on=psutil.NoSuchProcess,
+        )
         orphan.kill()
         until(lambda: not orphan.is_running(), "the orphan is reaped")
 

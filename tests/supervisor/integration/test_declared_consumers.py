@@ -8,7 +8,8 @@ import pytest
 from coordination import consumer
 from coordination.exceptions import InvalidArgument
 from coordination.queues import declared_consumers
-from tests.support.supervisor.projects import UserProject, assert_all_exit
+from tests.support.process_trees import assert_all_exit
+from tests.support.supervisor.projects import UserProject
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

@@ -5,7 +5,8 @@ import re
 import psutil
 import pytest
 
-from tests.support.supervisor.projects import UserProject, assert_all_exit
+from tests.support.process_trees import assert_all_exit
+from tests.support.supervisor.projects import UserProject
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

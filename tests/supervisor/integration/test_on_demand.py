@@ -13,7 +13,8 @@ from celery import Celery
 
 from coordination.workers.stores.postgresql import PostgreSQLHeartbeatStore
 from tests.support.databases import ALIASES
-from tests.support.supervisor.projects import UserProject, assert_all_exit, in_background
+from tests.support.process_trees import arguments_of, assert_all_exit
+from tests.support.supervisor.projects import UserProject, in_background
 from tests.support.waiting import until
 
 pytestmark = [
@@ -107,7 +108,7 @@ def make_site(tmp_path, process_environment, request):
 
 
 def worker_processes(running):
-    return [each for each in running.children() if " worker " in " ".join(each.cmdline())]
+    return [each for each in running.children() if " worker " in " ".join(arguments_of(each))]
 
 
 @pytest.mark.parametrize(
@@ -187,7 +188,9 @@ def test_workers_outlast_a_killed_sweeper_on_standby_and_start_if_it_freezes(mak
         running.wait_for("ready for tasks", count=6)
         assert worker_processes(running) == []
 
-        (sweeper,) = [each for each in running.children() if "sweep" in " ".join(each.cmdline())]
+        (sweeper,) = [
+            each for each in running.children() if "sweep" in " ".join(arguments_of(each))
+        ]
         sweeper.send_signal(signal.SIGSTOP)
         site.send("first")
         site.wait_for("first")

@@ -7,7 +7,8 @@ import sys
 import pytest
 from django.core.management import CommandError, call_command
 
-from tests.support.supervisor.projects import UserProject, assert_all_exit, in_background
+from tests.support.process_trees import assert_all_exit
+from tests.support.supervisor.projects import UserProject, in_background
 from tests.support.waiting import until
 
 SETTINGS = 'TASKS = {"default": {"BACKEND": "coordination.django_tasks.QueueBackend"}}'

@@ -6,7 +6,8 @@ import pytest
 from django.conf import settings as django_settings
 
 from tests.support.databases import ALIASES
-from tests.support.supervisor.projects import UserProject, assert_all_exit
+from tests.support.process_trees import assert_all_exit
+from tests.support.supervisor.projects import UserProject
 from tests.support.transactions import broker, ledger
 from tests.support.waiting import until
 

@@ -6,7 +6,8 @@ import sys
 
 import pytest
 
-from tests.support.supervisor.projects import ROOT, assert_all_exit, in_background
+from tests.support.process_trees import assert_all_exit
+from tests.support.supervisor.projects import ROOT, in_background
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -98,6 +99,7 @@ def test_kill_9_of_the_supervisor_leaves_no_descendant(supervise, kill_guard):
                     for each in set(running.children()) - {guard, child}
                 ),
                 "a new guard has joined the group",
+                retry_on=ProcessLookupError,
             )
         family = running.descendants()
         running.process.kill()

@@ -25,6 +25,7 @@ from tests.released import ROOT
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.environment import lacks
+from tests.support.process_trees import kill_tree, signal_all, status_of
 from tests.support.scratch_databases import drop_database, migrated_template
 from tests.support.waiting import until
 
@@ -86,7 +87,7 @@ class SiteProcess:
     def is_stopped(self):
         """Return whether SIGSTOP has reached this process or one of its children."""
         family = [psutil.Process(self.popen.pid), *self.children()]
-        return any(each.status() == psutil.STATUS_STOPPED for each in family)
+        return any(status_of(each) == psutil.STATUS_STOPPED for each in family)
 
     def signal_all(self, number):
         if not self._is_killed:
@@ -103,9 +104,7 @@ class SiteProcess:
         others = self.children() if self.popen.poll() is None else []
         self.signal_all(signal.SIGKILL)
         self._is_killed = True
-        for child in others:
-            with suppress(psutil.NoSuchProcess):
-                child.kill()
+        signal_all(others, psutil.Process.kill)
         self.popen.wait()
         for pipe in filter(None, (self.popen.stdin, self.popen.stdout)):
             with suppress(BrokenPipeError):
@@ -178,12 +177,9 @@ class RabbitBroker:
 
 def kill_server(servers, name):
     """Kill each process of one of the run's servers, and wait until it has been restarted."""
-    main = psutil.Process(servers.pid(name))
-    main.suspend()
-    for process in (*main.children(recursive=True), main):
-        with suppress(psutil.NoSuchProcess):
-            process.kill()
-    until(lambda: servers.pids().get(name, main.pid) != main.pid)
+    pid = servers.pid(name)
+    kill_tree(pid)
+    until(lambda: servers.pids().get(name, pid) != pid)
     servers.await_ready(name)
 
 

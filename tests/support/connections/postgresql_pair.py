@@ -8,13 +8,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import psutil
 import psycopg
 
 from config.servers.ports import free_port
 from config.servers.postgresql import PostgreSQL
 from config.servers.processes import Program
 from config.servers.run_folder import RunFolder
+from tests.support.process_trees import kill_tree
 from tests.support.waiting import until
 
 
@@ -47,7 +47,8 @@ class Member:
             lambda: self._process.poll() is not None or self.ask("SELECT 1"),
             retry_on=psycopg.OperationalError,
         )
-        assert self._process.poll() is None, program.log.read_text()
+        status = self._process.poll()
+        assert status is None, f"exit status {status}: {program.log.read_text()[-2_000:]}"
 
     def stop(self) -> None:
         """Shut the server down cleanly."""
@@ -59,10 +60,7 @@ class Member:
         """Kill the server and its sessions, like a power cut. Does nothing if it has exited."""
         if self._process is None or self._process.poll() is not None:
             return
-        postmaster = psutil.Process(self._process.pid)
-        postmaster.suspend()  # otherwise it would make its sessions close cleanly
-        for each in (*postmaster.children(), postmaster):
-            each.kill()
+        kill_tree(self._process.pid)
         self._process.wait()
 
     def ask(self, sql: str, *, database: str = "postgres") -> list[tuple[Any, ...]]:

@@ -9,8 +9,8 @@ from contextlib import ExitStack, closing, contextmanager
 
 from coordination.observing.guarantee_checks.comparisons import saved_comparisons
 from tests.support.damage import stores
+from tests.support.process_trees import frozen_process
 from tests.support.scratch_databases import migrated_template, scratch_database
-from tests.support.stack import frozen_process
 from tests.support.supervisor.projects import UserProject, in_background
 from tests.support.waiting import until
 

@@ -12,8 +12,8 @@ import psycopg
 
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.own_zookeeper import OwnZooKeeper
+from tests.support.process_trees import frozen_process
 from tests.support.scratch_databases import drop_database
-from tests.support.stack import frozen_process
 from tests.support.waiting import until
 
 #: The tables of the lock, counter and queue stores, without the observer's records.

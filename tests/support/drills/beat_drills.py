@@ -11,7 +11,7 @@ from coordination.beats.repository import read_beats
 from tests.support.drills.commands import follow
 from tests.support.drills.switches import switched_on
 from tests.support.drills.watching import alarm, ends
-from tests.support.stack import frozen_process
+from tests.support.process_trees import frozen_process
 from tests.support.supervisor.projects import in_background
 from tests.support.waiting import pass_time, until
 

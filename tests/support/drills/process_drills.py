@@ -2,7 +2,7 @@
 
 from coordination.workers.heartbeat_store import get_heartbeat_store
 from tests.support.drills.watching import alarm, ends
-from tests.support.stack import frozen_process
+from tests.support.process_trees import frozen_process
 
 
 def frozen(is_chosen):

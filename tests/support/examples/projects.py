@@ -4,12 +4,11 @@ import os
 import signal
 import subprocess
 import sys
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit
 
-import psutil
-
+from tests.support.process_trees import kill_tree
 from tests.support.setups.launching import new_database
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -22,16 +21,6 @@ def new_database_url(template="template1"):
     server = os.environ["DATABASE_URL"]
     with new_database(server, template) as database:
         yield urlsplit(server)._replace(path=f"/{database['NAME']}").geturl()
-
-
-def kill_tree(pid):
-    """Send SIGKILL to a process and its descendants, as when their machine fails."""
-    with suppress(psutil.NoSuchProcess):
-        parent = psutil.Process(pid)
-        parent.suspend()  # so that it replaces no child
-        for process in [*parent.children(recursive=True), parent]:
-            with suppress(psutil.NoSuchProcess):
-                process.kill()
 
 
 class ExampleProject:

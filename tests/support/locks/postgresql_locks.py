@@ -2,9 +2,8 @@
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager
 
-import psutil
 import pytest
 from django.conf import settings as django_settings
 from pytest_django import Settings
@@ -14,6 +13,7 @@ from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.postgresql.store import PostgresLocks
 from tests.support.connections.postgresql_proxy import PostgresProxy, proxied
 from tests.support.deadlines import SHORT_S
+from tests.support.process_trees import frozen_process
 from tests.support.transactions.ledger import execute
 
 STORE = "locks"
@@ -54,21 +54,9 @@ def proxy(settings: Settings) -> Iterator[PostgresProxy]:
         yield proxy
 
 
-@contextmanager
-def frozen(servers: Servers) -> Iterator[None]:
+def frozen(servers: Servers) -> AbstractContextManager[None]:
     """Suspend every server process, leaving the sockets open."""
-    postmaster = psutil.Process(servers.pid("postgresql"))
-    postmaster.suspend()  # first, so that it starts no new backends
-    processes = postmaster.children(recursive=True)
-    for each in processes:
-        with suppress(psutil.NoSuchProcess):
-            each.suspend()
-    try:
-        yield
-    finally:
-        for each in (*processes, postmaster):
-            with suppress(psutil.NoSuchProcess):
-                each.resume()
+    return frozen_process(servers.pid("postgresql"))
 
 
 def events(name: str = "a") -> list[tuple[int, str, dict[str, object]]]:

@@ -19,6 +19,7 @@ from coordination.django_tasks import TaskCancelled, stop
 from coordination.django_tasks.policy import policy_of
 from coordination.django_tasks.tables import TaskRow
 from coordination.queues.core.retry_rules import attempts_of
+from tests.support.process_trees import assert_all_exit
 from tests.support.random_workload import group_workload
 from tests.support.random_workload.models import Fact
 from tests.support.random_workload.ported_tasks import (
@@ -32,7 +33,7 @@ from tests.support.random_workload.ported_tasks import (
     logged,
     timed_job,
 )
-from tests.support.supervisor.projects import assert_all_exit, in_background
+from tests.support.supervisor.projects import in_background
 from tests.support.waiting import pass_time, until
 
 SUPERVISOR = [sys.executable, "manage.py", "concord", "run", "--only", "tasks,sweep"]

@@ -107,14 +107,3 @@ def in_background(command, folder, environment=None) -> Iterator[BackgroundSuper
     finally:
         process.kill()
         process.wait()
-
-
-def assert_all_exit(processes):
-    def is_gone(process):
-        try:
-            return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
-        except psutil.NoSuchProcess:
-            return True
-
-    assert processes
-    until(lambda: all(map(is_gone, processes)), "every descendant exits")

@@ -3,7 +3,7 @@
 import os
 import signal
 
-from tests.support.stack import frozen_process
+from tests.support.process_trees import frozen_process
 from tests.support.waiting import pass_time
 
 

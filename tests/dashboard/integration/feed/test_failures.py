@@ -18,7 +18,7 @@ from tests.support.dashboard.project import create_project, serve
 from tests.support.dashboard.transactions import Story, observe
 from tests.support.dashboard.users import make_user, session_of, signed_in, viewer
 from tests.support.dashboard.websocket import TopicState, tab
-from tests.support.stack import frozen_process
+from tests.support.process_trees import frozen_process
 from tests.support.waiting import DEADLINE_S, until
 
 settled = users.settled

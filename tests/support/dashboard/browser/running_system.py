@@ -12,7 +12,8 @@ from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.postgresql_pair import pair
 from tests.support.dashboard.users import ROOT, Web
 from tests.support.dashboard.workers import forget_workers
-from tests.support.stack import COMMANDS, Stack, frozen_process
+from tests.support.process_trees import frozen_process
+from tests.support.stack import COMMANDS, Stack
 
 
 @dataclass

@@ -28,6 +28,7 @@ from coordination.transactions.api import DistributedTransaction
 from coordination.transactions.participants import breakers
 from coordination.transactions.recovery import orphans, sweeper
 from coordination.transactions.stores.tables import Transaction
+from tests.support.process_trees import arguments_of
 from tests.support.runtime.forked_child import fork
 from tests.support.transactions.crashes.grid_participants import enlist
 from tests.support.transactions.ledger import execute
@@ -172,9 +173,8 @@ def crash_postgresql(servers: Servers) -> None:
 
     def writer() -> int:
         for each in postmaster.children():
-            with suppress(psutil.NoSuchProcess):
-                if "walwriter" in " ".join(each.cmdline()):
-                    return each.pid
+            if "walwriter" in " ".join(arguments_of(each)):
+                return each.pid
         return 0
 
     killed = writer()

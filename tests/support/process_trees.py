@@ -28,14 +28,14 @@ def has_exited(process):
 
 def assert_all_exit(processes):
     assert processes
-    until(lambda: all(map(has_exited, processes)), "every descendant exits")
+    _await_exit(processes)
 
 
-def signal_all(processes, send):
-    """Call `send` with each process that still exists."""
+def for_each_existing(processes, action):
+    """Call `action` with each process that still exists."""
     for process in processes:
         with suppress(psutil.NoSuchProcess, ProcessLookupError):
-            send(process)
+            action(process)
 
 
 @contextmanager
@@ -45,10 +45,10 @@ def frozen_process(pid):
     parent.suspend()  # first, so that it starts no new child
     descendants = parent.children(recursive=True)
     try:
-        signal_all(descendants, psutil.Process.suspend)
+        for_each_existing(descendants, psutil.Process.suspend)
         yield
     finally:
-        signal_all([*descendants, parent], psutil.Process.resume)
+        for_each_existing([*descendants, parent], psutil.Process.resume)
 
 
 def kill_tree(pid):
@@ -62,5 +62,9 @@ def kill_tree(pid):
 
 
 def _kill_all(processes):
-    signal_all(processes, psutil.Process.kill)
-    until(lambda: all(map(has_exited, processes)), "the killed processes exit")
+    for_each_existing(processes, psutil.Process.kill)
+    _await_exit(processes)
+
+
+def _await_exit(processes):
+    until(lambda: all(map(has_exited, processes)), "every process exits")

@@ -10,7 +10,7 @@ import pytest
 from tests.support.celery_outbox.site_scenarios import ON_EACH_BROKER, overlapping
 from tests.support.interruptions.network import Network
 from tests.support.interruptions.protocols import Protocol
-from tests.support.process_trees import signal_all
+from tests.support.process_trees import for_each_existing
 
 pytestmark = [ON_EACH_BROKER, pytest.mark.slow]
 
@@ -73,7 +73,7 @@ def test_tasks_that_run_during_a_reconnect_free_their_processes(site, fate):
         site.wait(lambda: worker.log().count("Connected to") > 1)
 
         if fate == "dies":
-            signal_all(worker.children(), psutil.Process.kill)
+            for_each_existing(worker.children(), psutil.Process.kill)
         site.open_gate(queue)
 
         site.send("idle", f"{queue} later", queue, copies=2, gate="never")

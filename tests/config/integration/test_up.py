@@ -11,7 +11,7 @@ import pytest
 
 from config.servers.ports import free_port
 from tests.support.make_up import ROOT, Up, up
-from tests.support.process_trees import arguments_of, signal_all
+from tests.support.process_trees import arguments_of, for_each_existing
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -62,7 +62,7 @@ def test_a_part_that_dies_is_started_again_and_ctrl_c_leaves_no_process(up: Up) 
             break
     family = up.family()
     up.make.send_signal(signal.SIGINT)
-    signal_all(family, interrupt_if_in_foreground)
+    for_each_existing(family, interrupt_if_in_foreground)
     assert_gone(family)
 
 

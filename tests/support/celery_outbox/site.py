@@ -25,7 +25,7 @@ from tests.released import ROOT
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.environment import lacks
-from tests.support.process_trees import kill_tree, signal_all, status_of
+from tests.support.process_trees import for_each_existing, kill_tree, status_of
 from tests.support.scratch_databases import drop_database, migrated_template
 from tests.support.waiting import until
 
@@ -104,7 +104,7 @@ class SiteProcess:
         others = self.children() if self.popen.poll() is None else []
         self.signal_all(signal.SIGKILL)
         self._is_killed = True
-        signal_all(others, psutil.Process.kill)
+        for_each_existing(others, psutil.Process.kill)
         self.popen.wait()
         for pipe in filter(None, (self.popen.stdin, self.popen.stdout)):
             with suppress(BrokenPipeError):

@@ -1,4 +1,4 @@
-"""Which names are public. The record of a release's interface uses the same rules."""
+"""Which names are public."""
 
 import inspect
 from importlib import import_module

@@ -35,7 +35,7 @@ def acceptors(folder: Path) -> Iterator[None]:
             each.communicate()
 
 
-def _start(port: int, folder: Path) -> "subprocess.Popen[str]":
+def _start(port: int, folder: Path) -> subprocess.Popen[str]:
     program = str(binaries.redis())
     command = [program, "--port", str(port), "--bind", "127.0.0.1", "--dir", str(folder), *DURABLE]
     server = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)

@@ -8,7 +8,7 @@ import os
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
 from django.core.exceptions import ImproperlyConfigured
@@ -27,8 +27,6 @@ from coordination.kernel.urls import (
     wrong_scheme,
 )
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True, repr=False)
 class CeleryServer:
@@ -39,7 +37,7 @@ class CeleryServer:
     transport_options: dict[str, Any] = field(default_factory=dict)
 
 
-def read_url(variable: str, parse: Callable[[str], T], default: str = "") -> T:
+def read_url[T](variable: str, parse: Callable[[str], T], default: str = "") -> T:
     """Parse the URL in the variable `X_URL`. If it has no password, `X_PASSWORD` can supply one."""
     url = canonical(Env().str(variable, default="") or default)
     if password := os.environ.get(variable.replace("_URL", "_PASSWORD")):

@@ -16,7 +16,7 @@ class WebAddress:
     port: int
 
     @classmethod
-    def parse(cls, text: str, *, use_ipv6: bool = False) -> "WebAddress":
+    def parse(cls, text: str, *, use_ipv6: bool = False) -> WebAddress:
         """Parse `port` or `host:port`. Raises ServerError."""
         host, _, port = text.rpartition(":")
         is_bare_ipv6 = ":" in host and not host.startswith("[")

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Mapping
 from functools import cache, lru_cache, wraps
-from typing import TypeVar
 
 from django.conf import settings as django_settings
 from django.core.exceptions import ImproperlyConfigured
@@ -12,8 +11,6 @@ from coordination.kernel.settings.parser import SettingsError, parse_settings
 from coordination.kernel.settings.values import Settings
 from coordination.kernel.suggestions import unknown_message
 from coordination.runtime import clock
-
-T = TypeVar("T")
 
 STARTED_MS = clock.time_ms()
 """When this process, or the one that it was forked from, loaded its settings."""
@@ -76,7 +73,7 @@ def when_changed(callback: Callable[[], object]) -> None:
     _on_change.append(callback)
 
 
-def cached(function: Callable[..., T]) -> Callable[..., T]:
+def cached[T](function: Callable[..., T]) -> Callable[..., T]:
     """Like `functools.cache`, but the cache is cleared when COORDINATION changes.
 
     Threads that make the first call together, which may import a store, all get the same result.

@@ -1,5 +1,7 @@
 """Maps store aliases to their clients. Each client is created once and shared by all threads."""
 
+from __future__ import annotations
+
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -78,7 +80,7 @@ def settings_of(alias: str) -> StoreSettings:
     return stores[alias]
 
 
-def redis_store(alias: str) -> "RedisStore":
+def redis_store(alias: str) -> RedisStore:
     """Return the client of a Redis store.
 
     Raises:
@@ -88,7 +90,7 @@ def redis_store(alias: str) -> "RedisStore":
     return _redis_store(settings_of(alias).alias)
 
 
-def zookeeper_store(alias: str) -> "ZooKeeperStore":
+def zookeeper_store(alias: str) -> ZooKeeperStore:
     """Return the client of a ZooKeeper store.
 
     Raises:
@@ -98,7 +100,7 @@ def zookeeper_store(alias: str) -> "ZooKeeperStore":
     return _zookeeper_store(settings_of(alias).alias)
 
 
-def rabbitmq_store(alias: str) -> "RabbitMQStore":
+def rabbitmq_store(alias: str) -> RabbitMQStore:
     """Return the client of a RabbitMQ store.
 
     Raises:
@@ -108,7 +110,7 @@ def rabbitmq_store(alias: str) -> "RabbitMQStore":
     return _rabbitmq_store(settings_of(alias).alias)
 
 
-def aconnection(alias: str) -> "AsyncRedisConnection":
+def aconnection(alias: str) -> AsyncRedisConnection:
     """Return a new asyncio connection to a Redis store, which the caller must close.
 
     Raises InvalidArgument if no store has this alias, and NotSupportedByStore if the store is not
@@ -206,7 +208,7 @@ def _sidecar_next_to(name: str) -> Path:
 
 
 @conf.cached
-def _redis_store(alias: str) -> "RedisStore":
+def _redis_store(alias: str) -> RedisStore:
     store = settings_of(alias)
     if store.backend != REDIS and "." not in store.backend:
         raise _wrong_backend(store, "Redis")
@@ -228,7 +230,7 @@ def _redis_store(alias: str) -> "RedisStore":
 
 
 @conf.cached
-def _zookeeper_store(alias: str) -> "ZooKeeperStore":
+def _zookeeper_store(alias: str) -> ZooKeeperStore:
     store = settings_of(alias)
     if store.backend != ZOOKEEPER:
         raise _wrong_backend(store, "ZooKeeper")
@@ -243,7 +245,7 @@ def _zookeeper_store(alias: str) -> "ZooKeeperStore":
 
 
 @conf.cached
-def _rabbitmq_store(alias: str) -> "RabbitMQStore":
+def _rabbitmq_store(alias: str) -> RabbitMQStore:
     store = settings_of(alias)
     if store.backend != RABBITMQ:
         raise _wrong_backend(store, "RabbitMQ")
@@ -257,7 +259,7 @@ def _rabbitmq_store(alias: str) -> "RabbitMQStore":
     return client
 
 
-_clients_with_threads: "list[RabbitMQStore | ZooKeeperStore]" = []
+_clients_with_threads: list[RabbitMQStore | ZooKeeperStore] = []
 
 
 def _wrong_backend(store: StoreSettings, needed: str) -> NotSupportedByStore:

@@ -48,7 +48,7 @@ def is_table_unreadable(error: Exception) -> bool:
     return classify(error) in (ErrorKind.MISSING_SCHEMA, ErrorKind.DENIED)
 
 
-def without_atomic_requests(view: _View) -> _View:
+def without_atomic_requests[View: Callable[..., Any]](view: _View) -> _View:
     """Exempt a view from `ATOMIC_REQUESTS` on every database.
 
     Otherwise each request would connect to every database that enables the setting.

@@ -62,7 +62,7 @@ class CelerySite:
         self._create_database(url)
 
     @contextmanager
-    def caller(self) -> Iterator["Caller"]:
+    def caller(self) -> Iterator[Caller]:
         """Keep a process that sends tasks for the duration of the block."""
         with Agent(f"{_PROJECT}.caller", environment=self._environment) as agent:
             yield Caller(agent)
@@ -77,7 +77,7 @@ class CelerySite:
         finally:
             self._servers.halt(self._name)
 
-    def send(self, caller: "Caller", case: str) -> Chunk:
+    def send(self, caller: Caller, case: str) -> Chunk:
         """Run one turn of a caller. The chunk's CPU time includes that of the servers."""
         cpu_before_s = self._cpu_s(caller.pid)
         sent = caller.run(case)
@@ -85,7 +85,7 @@ class CelerySite:
         spent_s = self._cpu_s(caller.pid) - cpu_before_s
         return Chunk(latencies=sent.latencies, elapsed=sent.elapsed, cpu=spent_s)
 
-    def drain(self, caller: "Caller", task: str) -> Chunk:
+    def drain(self, caller: Caller, task: str) -> Chunk:
         """Fill a task's queue, and measure how the worker empties it."""
         count = BACKLOGS[task]
         caller.run(task)
@@ -141,7 +141,7 @@ class CelerySite:
         if not command(f"{self._name}.{task}", reply=True, limit=1, timeout=TIMEOUT_S):
             raise CaseFailed(f"the worker did not reply in {TIMEOUT_S} s")
 
-    def _run_times(self) -> "array[float]":
+    def _run_times(self) -> array[float]:
         return array("d", self._log.read_bytes())
 
     def _cpu_s(self, pid: int) -> float:

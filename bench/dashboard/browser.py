@@ -1,5 +1,7 @@
 """Opens Chromium with a user's session."""
 
+from __future__ import annotations
+
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,7 +17,7 @@ _ARGUMENTS = ("--no-sandbox", "--disable-gpu", "--disable-background-networking"
 
 
 @contextmanager
-def logged_in_page(origin: str, session: str) -> Iterator["Page"]:
+def logged_in_page(origin: str, session: str) -> Iterator[Page]:
     """Yield an empty page. Raises CaseFailed if Chromium is missing or reports an error."""
     executable = shutil.which("chromium-headless-shell") or shutil.which("chromium")
     if executable is None:
@@ -34,7 +36,7 @@ def logged_in_page(origin: str, session: str) -> Iterator["Page"]:
         raise CaseFailed(error.message.splitlines()[0]) from error
 
 
-def open_live(page: "Page", url: str) -> None:
+def open_live(page: Page, url: str) -> None:
     """Open a dashboard page, and wait until its socket delivers current data."""
     page.goto(url)
     page.wait_for_selector("html[data-feed=live] [data-transport=socket]", state="attached")

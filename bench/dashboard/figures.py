@@ -14,7 +14,7 @@ class Totals:
     at: float
     counts: Mapping[str, float]
 
-    def rates_since(self, earlier: "Totals") -> Figures:
+    def rates_since(self, earlier: Totals) -> Figures:
         """Return the increase per second of each total."""
         seconds = self.at - earlier.at
         return {name: (self.counts[name] - old) / seconds for name, old in earlier.counts.items()}

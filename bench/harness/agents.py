@@ -61,7 +61,7 @@ class Agent:
             if pipe is not None:
                 pipe.close()
 
-    def cases(self) -> "list[AgentCase]":
+    def cases(self) -> list[AgentCase]:
         """Return the agent's cases. Raises CaseFailed if it cannot build them."""
         return [AgentCase(self, name, chunk_s) for name, chunk_s in self.request("cases")]
 

@@ -81,16 +81,16 @@ class Series:
         ordered = sorted(each for chunk in self.chunks for each in chunk.latencies)
         return 1e6 * ordered[min(len(ordered) - 1, len(ordered) * percent // 100)]
 
-    def speed_against(self, other: "Series") -> float:
+    def speed_against(self, other: Series) -> float:
         """Return how many times faster than `other` this case is, as the median over the cycles."""
         return statistics.median(self._speeds(other))
 
-    def spread_against(self, other: "Series") -> tuple[float, float]:
+    def spread_against(self, other: Series) -> tuple[float, float]:
         """Return the lower and upper quartiles of the speed ratio."""
         low, _, high = statistics.quantiles(self._speeds(other), n=4, method="inclusive")
         return low, high
 
-    def _speeds(self, other: "Series") -> list[float]:
+    def _speeds(self, other: Series) -> list[float]:
         pairs = zip(self.chunks, other.chunks, strict=True)
         return [base.per_operation / own.per_operation for own, base in pairs]
 

@@ -97,7 +97,7 @@ class Deployment:
         self._enqueued += count
         return float(self._run(f"bench.tasks.project.producer {count} {pause_s}"))
 
-    def _read(self) -> "array[float]":
+    def _read(self) -> array[float]:
         return array("d", self._log.read_bytes())
 
     def _await_jobs(self, database: psycopg.Connection[tuple[object, ...]], count: int) -> float:

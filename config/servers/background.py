@@ -92,7 +92,7 @@ def _state_file() -> Iterator[Path]:
 def _running(path: Path) -> dict[str, Any] | None:
     try:
         state: dict[str, Any] = json.loads(path.read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return state if _is_supervisor(state["pid"]) else None
 

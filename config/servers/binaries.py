@@ -152,7 +152,7 @@ def _version(program: Path) -> tuple[int, ...]:
         text = subprocess.run(  # noqa: S603 - a path this module found
             [program, "--version"], capture_output=True, text=True, timeout=10, check=True
         ).stdout
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return (0,)
     # "postgres (PostgreSQL) 15.9 (Debian ...)", "Redis server v=7.0.15 sha=..."
     found = re.search(r"(?:\) |v=)(\d+(?:\.\d+)*)", text)

@@ -46,7 +46,7 @@ def _reserve(port: int) -> bool:
     descriptor = _reservations_file()
     try:
         fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return False
     _reserved.add(port)
     return True
@@ -62,7 +62,7 @@ def _reservations_file() -> int:
 def _first_client_port() -> int:
     try:
         return int(_RANGE.read_text().split()[0])
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return 32_768
 
 

@@ -56,7 +56,7 @@ def _read_proc() -> Iterator[ProcessEntry]:
         try:
             # The command name, in parentheses, may itself contain spaces and parentheses.
             state, parent, *rest = (folder / "stat").read_text().rpartition(")")[2].split()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         yield ProcessEntry(pid=int(folder.name), started=rest[17], parent=int(parent), state=state)
 

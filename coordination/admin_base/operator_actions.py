@@ -111,7 +111,7 @@ class OperatorAction:
         return self.perform(attempt, self.expected(attempt))
 
 
-def operator_action(
+def operator_action[Expected](
     audited_as: Action,
     expected: Callable[[ActionAttempt], _Expected],
     *admin: AdminAction,

@@ -148,7 +148,7 @@ def system_user() -> str:
     """Return the operating system's user name, which is the actor when no other user is known."""
     try:
         return getpass.getuser()
-    except (KeyError, OSError):  # a container's user often has no name
+    except KeyError, OSError:  # a container's user often has no name
         return f"uid {os.getuid()}"
 
 

@@ -5,6 +5,8 @@ A write is acknowledged once Redis has accepted it. The counts always add up:
 acknowledged = in the database + in the journal + dead letters + missing
 """
 
+from __future__ import annotations
+
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -76,12 +78,12 @@ def read_journal(cache: WriteBackCache) -> tuple[JournalState, int]:
     )
 
 
-def dead_letters(cache: WriteBackCache) -> "QuerySet[CacheDeadLetter]":
+def dead_letters(cache: WriteBackCache) -> QuerySet[CacheDeadLetter]:
     """Return the writes that the cache's SOURCE rejected, with the reasons."""
     return _dead_letters_of(cache, cache.tiers.journal.name())
 
 
-def _dead_letters_of(cache: WriteBackCache, journal: str) -> "QuerySet[CacheDeadLetter]":
+def _dead_letters_of(cache: WriteBackCache, journal: str) -> QuerySet[CacheDeadLetter]:
     from coordination.caches.stores.tables import CacheDeadLetter
 
     rows = CacheDeadLetter.objects.using(cache.tiers.source_adapter.using)

@@ -1,6 +1,6 @@
 """Returns a configured cache with its own type, which `django.core.cache.caches` hides."""
 
-from typing import TypeVar, overload
+from typing import overload
 
 from django.core.cache import DEFAULT_CACHE_ALIAS, caches
 
@@ -8,13 +8,11 @@ from coordination.caches.backends.coherent import CoherentCache
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.suggestions import unknown_message
 
-CacheT = TypeVar("CacheT", bound=CoherentCache)
-
 
 @overload
 def get_cache(alias: str = ...) -> CoherentCache: ...
 @overload
-def get_cache(alias: str = ..., *, backend: type[CacheT]) -> CacheT: ...
+def get_cache[CacheT: CoherentCache](alias: str = ..., *, backend: type[CacheT]) -> CacheT: ...
 def get_cache(
     alias: str = DEFAULT_CACHE_ALIAS, *, backend: type[CoherentCache] = CoherentCache
 ) -> CoherentCache:

@@ -13,7 +13,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, nullcontext
 from functools import lru_cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from django.db import connections
 
@@ -24,8 +24,6 @@ from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.lifecycle import reconnect_after
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.connections.statements import Row
-
-T = TypeVar("T")
 
 DEADLINE_MS: Final = 2_000
 _STANDARD: Final = {
@@ -137,7 +135,7 @@ class PortableSql:
     def _on_postgresql(self, sql: str, values: dict[str, Any]) -> list[Row]:
         return _pool(self.using).rows(sql, values, deadline_ms=DEADLINE_MS, urgent=self._is_urgent)
 
-    def _on_djangos_connection(self, sql: str, values: Any, read: Callable[[Any], T]) -> T:
+    def _on_djangos_connection[T](self, sql: str, values: Any, read: Callable[[Any], T]) -> T:
         # `delay()` blocks an event loop in any case.
         with outside_event_loop(), atomic_blocks.outside_transaction(self.using):
             connection = connections[self.using]

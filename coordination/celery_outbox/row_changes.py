@@ -91,7 +91,7 @@ def _successor_of(row: CeleryMessage, now_us: int) -> CeleryMessage | None:
 
     try:
         message = payloads.from_payload(row.payload or b"", row.pk).as_first_try()
-    except (DecryptionFailed, ValueError, TypeError):
+    except DecryptionFailed, ValueError, TypeError:
         return None
     row_id = secrets.token_hex(16)
     kept = ("node", "task_id", "task", "queue", "priority", "broker")

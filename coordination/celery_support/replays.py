@@ -10,7 +10,7 @@ worker dies. Until then, only the op id makes a copy harmless.
 import hashlib
 import logging
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from celery.exceptions import Ignore
 
@@ -21,8 +21,6 @@ from coordination.kernel.signed_envelopes import SKEW_MS_MAX, Envelope
 from coordination.runtime import clock, upcalls
 
 logger = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class ReplayRecord(Protocol):
@@ -58,7 +56,7 @@ def message_id(envelope: Envelope) -> str:
     return hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()[:32]
 
 
-def run_once(envelope: Envelope, run: Callable[[], T]) -> T:
+def run_once[T](envelope: Envelope, run: Callable[[], T]) -> T:
     """Return the result of `run`, unless the message has been handled before.
 
     In that case raise Celery's Ignore, which leaves the first response in place and sends no

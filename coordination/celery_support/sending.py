@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from celery import current_app
 
@@ -21,7 +21,6 @@ from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnav
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 _SUBSCRIPTIONS: Final = ("on_task_call", "add_pending_result")
 """The result backend's methods that prepare the sender to wait for a result."""
@@ -64,7 +63,7 @@ _producer: ContextVar[_ConfirmingProducer | None] = ContextVar("concord_producer
 _skips_subscriptions = ContextVar("concord_skips_subscriptions", default=False)
 
 
-def confirmed(send: Callable[[], T], *, app: Any = current_app) -> T:
+def confirmed[T](send: Callable[[], T], *, app: Any = current_app) -> T:
     """Call `send`, which sends tasks of a Celery app, and wait until the broker has confirmed each.
 
     Each message has `celery_broker.TIMEOUT_S`, or the rest of the current deadline if that is less.
@@ -92,7 +91,7 @@ def confirmed(send: Callable[[], T], *, app: Any = current_app) -> T:
         _producer.set(previous)
 
 
-def without_subscribing(send: Callable[[], T], *, app: Any) -> T:
+def without_subscribing[T](send: Callable[[], T], *, app: Any) -> T:
     """Call `send` without reaching the result backend. A later `get()` subscribes by itself."""
     _divert_subscriptions(app)
     token = _skips_subscriptions.set(True)
@@ -125,7 +124,7 @@ def _acquire_producer(original: Callable[..., Any], producer: Any = None) -> Any
 _chord_threads = CallThreads()
 
 
-def _write_chord(original: Callable[..., T], *args: Any, **kwargs: Any) -> T:
+def _write_chord[T](original: Callable[..., T], *args: Any, **kwargs: Any) -> T:
     """Register a chord with the result backend, within the timeout of a message."""
     work = thread_pools.bind(partial(original, *args, **kwargs))
     return BoundedCall("Celery's result backend").run(work, threads=_chord_threads)

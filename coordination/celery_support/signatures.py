@@ -20,7 +20,7 @@ PARTS = frozenset({"task", "args", "kwargs", "immutable"})
 OPTIONS = frozenset({"queue", "priority", "countdown", "expires"})
 
 
-def to_payload(signature: "Signature[Any]", *results: object, what: str) -> dict[str, Any]:
+def to_payload(signature: Signature[Any], *results: object, what: str) -> dict[str, Any]:
     """Validate a Celery signature and return it as a dict, to be stored with `typed_values.wrap`.
 
     `results` are placeholders for the values that will be prepended to the task's arguments when
@@ -49,7 +49,7 @@ def to_payload(signature: "Signature[Any]", *results: object, what: str) -> dict
     return payload
 
 
-def parse_allowed(payload: object, *, what: str = "then") -> "Signature[Any]":
+def parse_allowed(payload: object, *, what: str = "then") -> Signature[Any]:
     """Parse an untrusted Celery signature, which must name a single allowed task.
 
     Raises InvalidArgument if the CONTINUATIONS setting does not allow the task, or if the signature

@@ -79,7 +79,7 @@ class SigningProxy(Proxy):  # type: ignore[type-arg]
 
     def _protected_signature(
         self, args: Sequence[Any] | None = None, *more: Any, **options: Any
-    ) -> "Signature[Any]":
+    ) -> Signature[Any]:
         signature: Any = type(self._task()).signature(self, args, *more, **options)
         call = TaskCall(args=signature.args, kwargs=signature.kwargs)
         signature.kwargs = task_messages.protect_signature(self.name, call, signature.options)

@@ -5,7 +5,7 @@ import signal
 import threading
 from collections.abc import Callable
 from functools import cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 from django.utils import timezone, translation
 
@@ -13,10 +13,8 @@ from coordination.runtime.attempt_context import run_worker_job
 from coordination.runtime.children import signal_actions
 from coordination.runtime.shutdown import SIGNALS
 
-T = TypeVar("T")
 
-
-def run_job(request: Any, job: Callable[[], T]) -> T:
+def run_job[T](request: Any, job: Callable[[], T]) -> T:
     """Run a task's `job` in a context of its own. An eager task has its caller's."""
     if request.is_eager or request.called_directly:
         return job()
@@ -43,7 +41,7 @@ def _confine_once(_pid: int) -> None:
             signal_actions.ignore_in_this_process([number])
 
 
-def _run_in_default_locale(job: Callable[[], T]) -> T:
+def _run_in_default_locale[T](job: Callable[[], T]) -> T:
     # In the project's own worker, one of its tasks may have left these active.
     translation.deactivate()
     timezone.deactivate()

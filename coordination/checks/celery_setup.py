@@ -61,7 +61,7 @@ def _check_broker_url(app: Any, *, is_needed: bool) -> Iterator[CheckMessage]:
     """Let Celery parse the broker's URL and load its transport. That opens no connection."""
     try:
         app.connection_for_write().get_transport_cls()
-    except (KeyError, ImportError):
+    except KeyError, ImportError:
         problem = f"Celery has no transport for {redact(str(app.conf.broker_write_url).strip())!r}."
     except ValueError:
         problem = MALFORMED

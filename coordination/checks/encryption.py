@@ -58,6 +58,6 @@ def _cipher_problem(settings: Settings) -> str:
             encryption.cipher(next(iter(settings.encryption.keys)))
         except UnsupportedAlgorithm:
             return "the OpenSSL of the cryptography package lacks the cipher AES-GCM-SIV"
-    except (ImportError, ImproperlyConfigured):
+    except ImportError, ImproperlyConfigured:
         return "the cryptography package is missing or too old"
     return ""

@@ -9,10 +9,9 @@ import math
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Generic
 
 from coordination import runtime
-from coordination.connections.idle_pool import ConnectionT, close_all
+from coordination.connections.idle_pool import PooledConnection, close_all
 from coordination.runtime import clock
 from coordination.runtime.wakeup import Wakeup
 
@@ -49,7 +48,7 @@ class PoolExhausted(Exception):
 
 
 @dataclass(slots=True, eq=False)
-class Loan(Generic[ConnectionT]):
+class Loan[ConnectionT: PooledConnection]:
     """One use of a connection. Release it in a `finally` whose `try` includes `acquire`."""
 
     is_urgent: bool = False
@@ -65,7 +64,7 @@ class Loan(Generic[ConnectionT]):
     """Whether its connection closes on release."""
 
 
-class BoundedPool(Generic[ConnectionT]):
+class BoundedPool[ConnectionT: PooledConnection]:
     """Lends connections in the order of the requests, urgent ones first. Thread-safe."""
 
     def __init__(self, *, size_max: float, idle_s: float, has_spare: Callable[[], bool]) -> None:

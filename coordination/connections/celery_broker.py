@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from amqp.exceptions import ChannelError, MessageNacked
 from kombu import Producer, compression, serialization
@@ -20,8 +20,6 @@ from coordination import runtime
 from coordination.connections import celery_addresses
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
 from coordination.runtime import clock, deadlines
-
-T = TypeVar("T")
 
 TIMEOUT_S = 5.0
 """The longest time for one call, from connecting to the confirm."""
@@ -131,7 +129,7 @@ class BoundedCall:
         """The seconds for which the caller will still wait."""
         return max(0.0, self._until - clock.monotonic())
 
-    def run(self, work: Callable[[], T], *, threads: CallThreads) -> T:
+    def run[T](self, work: Callable[[], T], *, threads: CallThreads) -> T:
         """Return the result of `work`, which runs once one of the `threads` is free.
 
         Raises StoreUnavailable, Unroutable, or OutcomeUnknown if a message may have arrived.
@@ -341,7 +339,7 @@ def _no_route(message: BrokerMessage) -> Unroutable:
     return Unroutable(f"the exchange {name!r} has no queue for the routing key {key!r}")
 
 
-def _reusing_clients(create: Callable[..., T]) -> Callable[..., T]:
+def _reusing_clients[T](create: Callable[..., T]) -> Callable[..., T]:
     """Wrap a Redis client class. kombu calls it for each command, and that is slow."""
     clients: dict[object, T] = {}
 
@@ -379,7 +377,7 @@ class Broker:
         self._require_unblocked()
         self._run(BoundedCall(_SERVER), _Session.ping)
 
-    def read(self, query: Callable[[Any], T], *, timeout_s: float) -> T:
+    def read[T](self, query: Callable[[Any], T], *, timeout_s: float) -> T:
         """Return the result of `query` on a kombu connection. Raises StoreUnavailable."""
         call = BoundedCall(_SERVER, timeout_s)
         return self._run(call, lambda session: query(session.connection))
@@ -442,7 +440,9 @@ class Broker:
                 call = BoundedCall(_SERVER, deadlines.CLEANUP_S)
                 call.run(lambda: self._close_idle(are_healthy=True), threads=self._threads)
 
-    def _run(self, call: BoundedCall, work: Callable[[_Session], T], may_repeat: bool = True) -> T:
+    def _run[T](
+        self, call: BoundedCall, work: Callable[[_Session], T], may_repeat: bool = True
+    ) -> T:
         runtime.check_fork()
         serve = partial(self._serve, call, work, may_repeat)
         return cast("T", call.run(serve, threads=self._threads))

@@ -68,7 +68,7 @@ class EncodedMessage:
         declared = [_dump_entity(entity) for entity in self.declared]
         try:
             head = json.dumps([self.options, declared])
-        except (TypeError, ValueError):  # an option that the transport ignores can be any object
+        except TypeError, ValueError:  # an option that the transport ignores can be any object
             options = {key: value for key, value in self.options.items() if _is_json(value)}
             options["headers"] = {k: v for k, v in self.headers.items() if _is_json(v)}
             head = json.dumps([options, declared])
@@ -99,7 +99,7 @@ class EncodedMessage:
         """The message's priority, within the range of any broker."""
         try:
             return min(max(int(self.options.get("priority") or 0), 0), 255)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return 0
 
     def eta_us(self, app: Any) -> int:
@@ -251,7 +251,7 @@ def _key_prefix(connection: Any) -> object:
 def _to_us(text: object, app: Any) -> int:
     try:
         moment = datetime.fromisoformat(text)  # type: ignore[arg-type]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return 0
     aware = moment if moment.tzinfo else moment.replace(tzinfo=app.timezone)
     return max(1, round(aware.timestamp() * 1_000_000))
@@ -260,7 +260,7 @@ def _to_us(text: object, app: Any) -> int:
 def _is_json(value: object) -> bool:
     try:
         json.dumps(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return True
 

@@ -3,7 +3,7 @@
 import json
 import re
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from celery import states
 from celery.backends.base import DisabledBackend
@@ -11,8 +11,6 @@ from django.db import connections
 
 from coordination.connections import celery_patches
 from coordination.connections.celery_broker import BoundedCall, CallThreads
-
-T = TypeVar("T")
 
 _threads: Final = CallThreads()
 _HARMLESS_SERIALIZERS: Final = ("json", "msgpack", "yaml")
@@ -57,7 +55,7 @@ def mark_revoked(app: Any, task_ids: Sequence[str], reason: str) -> None:
         _in_time(app, write)
 
 
-def _in_time(app: Any, call: Callable[[Any], T]) -> T:
+def _in_time[T](app: Any, call: Callable[[Any], T]) -> T:
     """A backend has no deadline, and retries for long."""
 
     def work() -> T:
@@ -92,7 +90,7 @@ def _read_state(payload: bytes | str) -> dict[str, Any]:
     data = payload.encode() if isinstance(payload, str) else bytes(payload)
     try:
         state = json.loads(data)["status"]
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         found = _FIRST_STATUS.search(data)
         state = found[1].decode() if found else states.SUCCESS
     return {"status": state, "result": None}

@@ -5,14 +5,13 @@ import math
 import threading
 from collections.abc import Callable
 from itertools import count
-from typing import Final, TypeVar
+from typing import Final
 
 from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 PAUSE_S: Final = 0.5
 LOG_EVERY: Final = 120
@@ -22,7 +21,7 @@ def _is_curable(error: Exception) -> bool:
     return isinstance(error, DATABASE_ERRORS) and is_transient(error)
 
 
-def outlast_outage(
+def outlast_outage[T](
     call: Callable[[], T],
     *,
     waiter: str,

@@ -7,7 +7,7 @@ child therefore drops the inherited connections before its first call.
 import weakref
 from collections import deque
 from contextlib import suppress
-from typing import Any, ClassVar, Generic, Protocol, TypeVar
+from typing import Any, ClassVar, Protocol
 
 from coordination import runtime
 from coordination.runtime import clock
@@ -47,11 +47,7 @@ class AbandonedCall(Protocol):
         """Close the call's connection."""
 
 
-ConnectionT = TypeVar("ConnectionT", bound=PooledConnection)
-CallT = TypeVar("CallT", bound=AbandonedCall)
-
-
-class IdlePool(Generic[ConnectionT, CallT]):
+class IdlePool[ConnectionT: PooledConnection, CallT: AbandonedCall]:
     """A pool that reuses the most recent connection first, so that the rest can expire."""
 
     abandoned_max: ClassVar[int]
@@ -108,7 +104,7 @@ class IdlePool(Generic[ConnectionT, CallT]):
         raise NotImplementedError
 
 
-def collect_abandoned(calls: "deque[Any]", calls_max: int) -> None:
+def collect_abandoned(calls: deque[Any], calls_max: int) -> None:
     """Reclaim the connections of calls whose callers stopped waiting, once the replies arrive.
 
     Close a call's connection instead if its reply is long overdue, or if there are more than
@@ -127,14 +123,14 @@ def collect_abandoned(calls: "deque[Any]", calls_max: int) -> None:
             calls.append(call)
 
 
-def drop_abandoned(calls: "deque[Any]") -> None:
+def drop_abandoned(calls: deque[Any]) -> None:
     """Close the connections of calls whose callers have stopped waiting for the replies."""
     while calls:
         with suppress(IndexError):
             calls.popleft().drop()
 
 
-def close_all(idle: "deque[Any]") -> None:
+def close_all(idle: deque[Any]) -> None:
     """Remove and close each connection."""
     while True:
         try:

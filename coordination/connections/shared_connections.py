@@ -75,7 +75,7 @@ class _SessionLoan(Loan[_SharedSession]):
     """One block's use of one database."""
 
     pool: BoundedPool[_SharedSession] | None = None
-    block: "list[tuple[Any, _SessionLoan]]" = field(default_factory=list)
+    block: list[tuple[Any, _SessionLoan]] = field(default_factory=list)
     """All loans of the block, with their connection objects."""
 
     def connect(self, proceed: Proceed, connection: Any) -> None:

@@ -18,7 +18,7 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from asgiref.sync import AsyncToSync, _restore_context, sync_to_async
 from django.db import connections
@@ -42,8 +42,6 @@ GRACE_S = 0.25
 SYNC_CALLER_WAIT_S = 30
 _OVERRUN_S = deadlines.CLEANUP_S + GRACE_S
 
-T = TypeVar("T")
-
 
 class StoreWithDeadline(Protocol):
     """A store whose calls have a deadline."""
@@ -52,7 +50,7 @@ class StoreWithDeadline(Protocol):
     deadline_ms: int
 
 
-def bind(call: Callable[[], T]) -> Callable[[], T]:
+def bind[T](call: Callable[[], T]) -> Callable[[], T]:
     """Wrap `call` so that another thread can run it once, with the caller's context and tenant.
 
     Afterwards the wrapper cleans up as Django does after a request: it returns that thread's
@@ -62,12 +60,12 @@ def bind(call: Callable[[], T]) -> Callable[[], T]:
     return partial(_run_bound, call, copy_context(), tenants.current())
 
 
-async def abind(call: Callable[[], T]) -> Callable[[], T]:
+async def abind[T](call: Callable[[], T]) -> Callable[[], T]:
     """Async version of `bind`, which also finds the tenant that middleware has selected."""
     return partial(_run_bound, call, copy_context(), await tenants.acurrent())
 
 
-def bind_worker(serve: Callable[[], T]) -> Callable[[], T]:
+def bind_worker[T](serve: Callable[[], T]) -> Callable[[], T]:
     """Wrap `serve` so that a long-lived thread can run it with the caller's context and tenant.
 
     Unlike `bind`, this is for a thread that runs concurrently with the caller.
@@ -83,7 +81,7 @@ def bind_worker(serve: Callable[[], T]) -> Callable[[], T]:
     return partial(_run_bound, serve, context, tenants.current())
 
 
-def _run_bound(call: Callable[[], T], context: Context, selected: tenants.Tenants) -> T:
+def _run_bound[T](call: Callable[[], T], context: Context, selected: tenants.Tenants) -> T:
     release_connections()  # they may have passed CONN_MAX_AGE while the thread was idle
     try:
         if not tenants.aliases():
@@ -94,7 +92,7 @@ def _run_bound(call: Callable[[], T], context: Context, selected: tenants.Tenant
         release_connections()
 
 
-def _run_with_locals(call: Callable[[], T], context: Context) -> T:
+def _run_with_locals[T](call: Callable[[], T], context: Context) -> T:
     # asgiref hides the active language, time zone and other Locals from a thread until this call.
     _restore_context(context)
     return call()
@@ -122,7 +120,7 @@ class StoreThreadPools:
         self._executors: dict[str, ThreadPoolExecutor] = {}
         runtime.register(after_fork=self._drop_executors, pause=self._shut_down)
 
-    async def run(
+    async def run[T](
         self,
         call: Callable[[], T],
         *,
@@ -134,7 +132,7 @@ class StoreThreadPools:
         until = clock.monotonic() + calls * store.deadline_ms / 1000 + GRACE_S
         return await self.run_until(call, alias=store.alias, until=until, is_cleanup=is_cleanup)
 
-    async def run_until(
+    async def run_until[T](
         self,
         call: Callable[[], T],
         *,
@@ -186,7 +184,7 @@ class StoreThreadPools:
             raise
         return future.result()
 
-    def submit(self, call: Callable[[], T], *, store: StoreWithDeadline) -> "Future[T]":
+    def submit[T](self, call: Callable[[], T], *, store: StoreWithDeadline) -> Future[T]:
         """Run `call` in a thread, without waiting for it."""
         return self.executor(store.alias).submit(bind(call))
 
@@ -209,7 +207,7 @@ class StoreThreadPools:
         return self._executors[alias]
 
 
-async def run_in_orm_thread(
+async def run_in_orm_thread[T](
     call: Callable[[], T], *, stop: Callable[[], object] | None = None
 ) -> T:
     """Like `sync_to_async(call)()`, but a cancelled task waits for the call if it has started.
@@ -241,7 +239,7 @@ async def run_in_orm_thread(
 class _FutureWaiter:
     """Lets an asyncio task wait for a thread's future, which it never cancels."""
 
-    def __init__(self, future: "Future[Any]") -> None:
+    def __init__(self, future: Future[Any]) -> None:
         self._future = future
         loop, event = asyncio.get_running_loop(), asyncio.Event()
         self._event = event
@@ -285,7 +283,7 @@ def has_sync_caller() -> bool:
     return getattr(AsyncToSync.executors, "current", None) is not None
 
 
-def call_in_sync_caller(call: Callable[[], T]) -> T:
+def call_in_sync_caller[T](call: Callable[[], T]) -> T:
     """Run `call` in the thread whose transaction this code is in, and block until it has ended.
 
     That is this thread, unless it runs an event loop for which sync code waits.

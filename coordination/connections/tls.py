@@ -44,7 +44,7 @@ def file_problem(paths: Iterable[str], *, has_password: bool = False) -> str | N
     for path in paths:
         try:
             content = b"" if Path(path).is_dir() else Path(path).read_bytes()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return f"cannot read the TLS file {path}"
         if not has_password and re.search(rb"BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED", content):
             return f"the TLS key {path} is encrypted; use a key that needs no password"

@@ -4,6 +4,8 @@ A project that sets a tracer provider has already imported OpenTelemetry, so thi
 imports it first. Without a provider, each function here returns after one quick check.
 """
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -49,7 +51,7 @@ class RecordedSpan:
 
     __slots__ = ("_span",)
 
-    def __init__(self, span: "trace.Span") -> None:
+    def __init__(self, span: trace.Span) -> None:
         self._span = span
 
     @property
@@ -188,13 +190,13 @@ def traceparent() -> str:
 
 
 @cache
-def _tracer() -> "trace.Tracer":
+def _tracer() -> trace.Tracer:
     from opentelemetry import trace
 
     return trace.get_tracer("coordination")
 
 
-def _parse_traceparent(traceparent: object) -> "trace.SpanContext | None":
+def _parse_traceparent(traceparent: object) -> trace.SpanContext | None:
     """Parse a traceparent. Return None if it is malformed."""
     if not traceparent or not isinstance(traceparent, str):
         return None

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
 from coordination.django_tasks import remote_results, result_changes, results
@@ -29,8 +29,6 @@ from coordination.queues.core.attempt_history import AttemptEnding
 from coordination.queues.core.resent_ids import original_of
 from coordination.runtime.datetimes import for_orm
 from coordination.security import encryption
-
-T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
@@ -143,7 +141,7 @@ class AttemptRecorder:
             logger.warning("Could not record the end of %r: %s", self._delivery, logged)
             return False
 
-    def _persist(self, call: Callable[[], T]) -> T:
+    def _persist[T](self, call: Callable[[], T]) -> T:
         attempt = self._attempt
 
         def without_timeout() -> T:

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 from django.core.checks import CheckMessage, Error
 from django.core.exceptions import ImproperlyConfigured
@@ -44,9 +44,6 @@ from coordination.queues.declared_consumers import validate_queue_options
 from coordination.queues.stores.backends import queue_store
 from coordination.queues.stores.declaration_cache import set_options_in_code
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 
 class QueueBackend(BaseTaskBackend):
     """A backend for Django's `TASKS` setting that enqueues each task as a Concord queue message.
@@ -65,7 +62,7 @@ class QueueBackend(BaseTaskBackend):
         self._configured_queues: set[str] = set()
         try:
             capabilities = queue_store(self.store).capabilities
-        except (CoordinationError, ImproperlyConfigured):
+        except CoordinationError, ImproperlyConfigured:
             # tasks are declared at import time, so `check` and `enqueue` report the error
             capabilities = ALL_CAPABILITIES
         self.supports_defer = Capability.DELAY in capabilities
@@ -96,7 +93,7 @@ class QueueBackend(BaseTaskBackend):
             self._configured_queues.add(name)
         return Queue(PREFIX + name, using=self.store, given={})
 
-    def enqueue(
+    def enqueue[**P, T](
         self, task: Task[P, T], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> TaskResult[P, T]:
         """Enqueue the task when the surrounding `atomic()` commits, or at once outside a

@@ -9,7 +9,7 @@ import math
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.database_waits import outlast_outage
@@ -17,12 +17,10 @@ from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.lifecycle import reconnect_after, return_pooled_connections
 from coordination.connections.django_db.orm_isolation import retry_read_committed
 
-T = TypeVar("T")
-
 RETRY_TIMEOUT_S: Final = 30.0
 
 
-def retry_during_outage(write: Callable[[], T], *, using: str) -> T:
+def retry_during_outage[T](write: Callable[[], T], *, using: str) -> T:
     """Call `write()`, which uses the ORM, and retry it while the database is unavailable.
 
     After `RETRY_TIMEOUT_S`, the database error is re-raised. An error that a retry cannot cure,
@@ -42,7 +40,7 @@ def retry_during_outage(write: Callable[[], T], *, using: str) -> T:
     return result
 
 
-def persist(
+def persist[T](
     write: Callable[[], T],
     *,
     using: str,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
-from typing import Any, Final, NamedTuple, ParamSpec, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from coordination.connections.django_db.database import in_transaction
 from coordination.connections.django_db.deadlines import translate_connection_errors
@@ -30,9 +30,6 @@ from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.queues.client import op_ids
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 _TEST_BACKENDS: Final = ("ImmediateBackend", "DummyBackend")
 
 
@@ -41,7 +38,7 @@ class _Arguments(NamedTuple):
     kwargs: Mapping[str, Any]
 
 
-def enqueue_many(
+def enqueue_many[**P, T](
     task: Task[P, T],
     calls: Iterable[Mapping[str, Any] | tuple[Any, ...]],
     *,
@@ -151,7 +148,7 @@ class _BulkEnqueue:
         return self._backend.publisher.announce(part.id, part.call, self._task)
 
 
-def _enqueue_in_loop(
+def _enqueue_in_loop[**P, T](
     task: Task[P, T],
     calls: Iterable[Any],
     then: Task[..., Any] | None,

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, Never, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Never
 
 from coordination.django_tasks.core.attempt_rules import Backoff, ErrorClasses, to_backoff_ms
 from coordination.exceptions import InvalidArgument
@@ -18,7 +18,6 @@ from coordination.kernel.suggestions import unknown_message
 if TYPE_CHECKING:
     from coordination.django_tasks.framework import Task
 
-T = TypeVar("T", bound="Task[..., Any]")
 
 OPTIONS: Final = (
     "max_attempts",
@@ -51,7 +50,7 @@ _expiring: set[str] = set()
 """The imported tasks that have `expires`."""
 
 
-def task_options(
+def task_options[T: Task[..., Any]](
     *misplaced: Never,
     max_attempts: int | None = None,
     backoff: float | timedelta | Backoff | None = None,
@@ -190,7 +189,7 @@ def _backoff_function(backoff: object) -> Backoff | None:
     try:
         inspect.signature(backoff).bind(1, Exception())
         is_usable = not inspect.iscoroutinefunction(backoff)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         is_usable = False
     if not is_usable:
         raise InvalidArgument(

@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import partial
-from typing import Any, Final, ParamSpec, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from django.db import transaction
 from django.utils import timezone
@@ -40,9 +40,6 @@ from coordination.queues.stores.companions import Companion, with_companion
 from coordination.queues.stores.message_encryption import encrypt_batch
 from coordination.queues.stores.postgresql.store import PostgreSQLQueues
 from coordination.security.project_identity import HEADER, ProjectIdentity, own_identity
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 logger = logging.getLogger("coordination.django_tasks.backend")  # projects configure it by name
 
@@ -127,7 +124,7 @@ class TaskPublisher:
             insert = partial(batched_results.insert_many, calls, batch, using=database)
             _insert_separately(insert, [within], using=database)
 
-    def announce(self, id_: str, call: TaskCall, task: Task[P, T]) -> TaskResult[P, T]:
+    def announce[**P, T](self, id_: str, call: TaskCall, task: Task[P, T]) -> TaskResult[P, T]:
         """Send Django's signal for a task that was enqueued, and return its result."""
         result = results.new_result(id_, call, task)
         task_enqueued.send_robust(sender=type(self._backend), task_result=result)

@@ -10,7 +10,7 @@ from contextlib import suppress
 from copy import copy
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from django.db import IntegrityError
 from django.db.models import Q
@@ -57,9 +57,6 @@ from coordination.runtime.process_identity import identity
 from coordination.security.encryption import decrypt_json
 from coordination.security.tracebacks import traceback_text
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 HEARTBEAT_TIMEOUT: Final = timedelta(seconds=60)
 """A running task without a heartbeat for this long is considered to have lost its worker."""
 ERRORS_MAX = 10
@@ -95,7 +92,7 @@ def new_row(id_: str, call: TaskCall) -> TaskRow:
     )
 
 
-def new_result(id_: str, call: TaskCall, task: Task[P, T]) -> TaskResult[P, T]:
+def new_result[**P, T](id_: str, call: TaskCall, task: Task[P, T]) -> TaskResult[P, T]:
     """Return the result of a task that has not started. This is cheaper than converting a row."""
     return TaskResult(
         task=task,
@@ -284,7 +281,7 @@ def find(id_: str, *, using: str) -> TaskResult[..., Any]:
     return to_task_result(row, task_of(row.call))
 
 
-def to_task_result(row: TaskRow, task: Task[P, T]) -> TaskResult[P, T]:
+def to_task_result[**P, T](row: TaskRow, task: Task[P, T]) -> TaskResult[P, T]:
     """Convert a row to Django's `TaskResult`. Raises DecryptionFailed."""
     call = converted_call(row.id, row.call, decrypt_json)
     errors = row.errors and converted(row, "errors", clear_or_placeholder)

@@ -28,7 +28,7 @@ def succeed(
     attempt: HandlerAttempt,
     recorder: AttemptRecorder,
     row: TaskRow,
-    result: "TaskResult[..., Any] | None" = None,
+    result: TaskResult[..., Any] | None = None,
 ) -> None:
     """Record that the task has returned `row.value`, and send `task_finished` once.
 

@@ -1,5 +1,7 @@
 """The checks (probes) of `manage.py concord doctor`, one for each kind of server or process."""
 
+from __future__ import annotations
+
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING
@@ -39,7 +41,7 @@ class Probe:
     finding: ProbeFinding = ProbeFinding.PRESENT
 
 
-def failed_probe(name: str, cause: "Cause", *, alias: str, error: str, check_id: str) -> Probe:
+def failed_probe(name: str, cause: Cause, *, alias: str, error: str, check_id: str) -> Probe:
     """Return the result for a failing server, in the words of the Overview and the alerts."""
     # System checks import this module, and must not pay for loading the rules.
     from coordination.health.rules.server_problems import title_and_fix

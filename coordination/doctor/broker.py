@@ -1,5 +1,7 @@
 """Check that the Celery broker is reachable, and that Celery can work with it."""
 
+from __future__ import annotations
+
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 from uuid import uuid4
@@ -79,7 +81,7 @@ def _is_cluster(connection: Any) -> bool:
         return False  # the account may not run INFO
 
 
-def _rejects_control_queues(app: Any, broker: "Broker") -> bool:
+def _rejects_control_queues(app: Any, broker: Broker) -> bool:
     """Declare a queue like a worker's, because RabbitMQ's configuration can permit or deny it."""
     if not app.conf.worker_enable_remote_control:
         return False

@@ -77,7 +77,7 @@ def run_probes(functions: Mapping[str, ProbeFunction], *, deadline_ms: int) -> l
 
 
 def _run_probe(
-    name: str, function: ProbeFunction, results: "queue.SimpleQueue[tuple[str, Probe]]"
+    name: str, function: ProbeFunction, results: queue.SimpleQueue[tuple[str, Probe]]
 ) -> None:
     try:
         probe = function()

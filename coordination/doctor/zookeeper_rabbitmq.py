@@ -1,5 +1,7 @@
 """Check that ZooKeeper and RabbitMQ stores are reachable."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -42,7 +44,7 @@ def _check_rabbitmq(alias: str) -> str:
     store = registry.rabbitmq_store(alias)
     from coordination.connections.rabbitmq.store import ConnectionRole
 
-    def no_steps(_wire: "RabbitMQConnection") -> "Steps[None]":
+    def no_steps(_wire: RabbitMQConnection) -> Steps[None]:
         yield from ()
 
     store.run(no_steps, role=ConnectionRole.CONSUME, mutates=False)

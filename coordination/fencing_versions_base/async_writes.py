@@ -2,11 +2,9 @@
 
 from collections.abc import Callable
 from functools import partial, wraps
-from typing import Any, TypeVar
+from typing import Any
 
 from coordination.connections.thread_pools import run_in_orm_thread
-
-C = TypeVar("C", bound=type)
 
 WRITES = (
     *("save", "delete", "create", "update", "get_or_create", "update_or_create"),
@@ -14,7 +12,7 @@ WRITES = (
 )
 
 
-def awaits_writes(cls: C) -> C:
+def awaits_writes[C: type](cls: C) -> C:
     """Replace Django's async write methods of a model or queryset class, such as `asave`.
 
     Django's methods return at once when cancelled, while their thread goes on and commits.

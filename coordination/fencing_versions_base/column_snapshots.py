@@ -82,11 +82,11 @@ def equal(one: Any, other: Any) -> bool:
             return True
     try:
         return pickle.dumps(one) == pickle.dumps(other)  # NaN, or nested objects without `__eq__`
-    except (pickle.PicklingError, AttributeError, RecursionError, TypeError):
+    except pickle.PicklingError, AttributeError, RecursionError, TypeError:
         return False
 
 
-def is_comparable_in_sql(field: "models.Field[Any, Any]", vendor: str) -> bool:
+def is_comparable_in_sql(field: models.Field[Any, Any], vendor: str) -> bool:
     """Return whether SQL's `=` on this column is true only for identical values."""
     scalar = _scalar(field)
     if isinstance(scalar, _TEXT_FIELDS):
@@ -95,7 +95,7 @@ def is_comparable_in_sql(field: "models.Field[Any, Any]", vendor: str) -> bool:
     return scalar is not None
 
 
-def stored_value(field: "models.Field[Any, Any]", value: Any) -> Any:
+def stored_value(field: models.Field[Any, Any], value: Any) -> Any:
     """Predict the value that the database will return after `value` is saved in `field`.
 
     Return UNKNOWN if that cannot be predicted, for example for an F() expression.
@@ -112,7 +112,7 @@ def stored_value(field: "models.Field[Any, Any]", value: Any) -> Any:
         return value if is_exact else UNKNOWN
     try:
         value = scalar.get_prep_value(value)
-    except (TypeError, ValueError, ValidationError):
+    except TypeError, ValueError, ValidationError:
         return UNKNOWN
     return value if value is None or _is_stored_unchanged(scalar, value) else UNKNOWN
 
@@ -136,7 +136,7 @@ def _is_stored_unchanged(scalar: Any, value: Any) -> bool:
 def _stored_json(field: Any, value: Any) -> Any:
     try:
         text = json.dumps(value, cls=field.encoder)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return UNKNOWN
     # PostgreSQL gives 1e+30 back as an integer, which differs from the float.
     return UNKNOWN if "e+" in text else json.loads(text, cls=field.decoder)

@@ -73,7 +73,7 @@ class GuardedModel(models.Model):
             loaded.append(instance)
         return instance
 
-    def _refreshed(self, fresh: "GuardedModel") -> None:
+    def _refreshed(self, fresh: GuardedModel) -> None:
         """Update the column values remembered for conflict detection, after `refresh_from_db`.
 
         `fresh` is the temporary instance that Django loaded. A full reload copies all its

@@ -59,9 +59,7 @@ class WriteGroup:
         return self._key
 
 
-_exported: "weakref.WeakValueDictionary[tuple[int, str], WriteGroup]" = (
-    weakref.WeakValueDictionary()
-)
+_exported: weakref.WeakValueDictionary[tuple[int, str], WriteGroup] = weakref.WeakValueDictionary()
 _recently_exported: deque[WriteGroup] = deque(maxlen=1000)
 """Keeps the `WriteGroup`s of recently pickled model instances from being garbage-collected.
 
@@ -137,7 +135,7 @@ class WriteLog:
             write.outcome = success if committed else WriteOutcome.ROLLED_BACK
 
 
-_open_logs: "weakref.WeakSet[WriteLog]" = weakref.WeakSet()
+_open_logs: weakref.WeakSet[WriteLog] = weakref.WeakSet()
 
 
 def open_log(using: str) -> WriteLog | None:

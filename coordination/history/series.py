@@ -135,7 +135,7 @@ def compute_series(
 def _value(formula: _Formula, values: Measurements, seconds: int) -> float | None:
     try:
         value = formula(values, seconds)
-    except (KeyError, ZeroDivisionError):
+    except KeyError, ZeroDivisionError:
         return None
     if value is None:
         return None

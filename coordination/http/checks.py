@@ -65,7 +65,7 @@ def _check_callers(settings: Settings) -> Iterator[CheckMessage]:
         return
     try:
         reverse("concord_http:participants")
-    except (NoReverseMatch, ImproperlyConfigured):
+    except NoReverseMatch, ImproperlyConfigured:
         if not conf.is_silenced("concord.W041.http"):
             yield Warning(
                 "COORDINATION['HTTP_CALLERS'] is set, but the URL for these callers is not "

@@ -3,12 +3,11 @@
 import functools
 import inspect
 import sys
+from annotationlib import Format
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from coordination.exceptions import InvalidArgument
-
-T = TypeVar("T")
 
 
 def require_sync_function(function: Callable[..., Any], *, what: str) -> None:
@@ -29,7 +28,7 @@ def require_sync_function(function: Callable[..., Any], *, what: str) -> None:
         )
 
 
-def require_eager_result(result: T, *, what: str) -> T:
+def require_eager_result[T](result: T, *, what: str) -> T:
     """Return `result`, or raise InvalidArgument if it is a lazy object whose code has not run.
 
     Lazy objects are awaitables, generators and `@contextmanager` objects. This check catches an
@@ -87,8 +86,4 @@ def named_layer(function: Any) -> Any:
 
 def signature(function: Callable[..., Any]) -> inspect.Signature:
     """Return a function's signature, even if an annotation names a TYPE_CHECKING-only import."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)

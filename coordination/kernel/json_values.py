@@ -8,7 +8,6 @@ anything is sent.
 import json
 import math
 from collections.abc import Iterable, Mapping
-from typing import TypeVar
 
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import typed_values
@@ -34,7 +33,6 @@ Otherwise it could run for very long: a small value that refers to the same list
 expand to an enormous JSON text.
 """
 
-T = TypeVar("T")
 
 _CANONICAL = json.JSONEncoder(
     sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False
@@ -105,7 +103,7 @@ def trusted_json(value: object, *, what: str, bytes_max: int, setting: str = "")
     return text
 
 
-def list_of(items: Iterable[T], *, what: str) -> list[T]:
+def list_of[T](items: Iterable[T], *, what: str) -> list[T]:
     """Return the items as a list. Raises InvalidArgument if the argument is not iterable."""
     try:
         iterator = iter(items)

@@ -14,7 +14,7 @@ def imports_backport(source: bytes, *, backport: str, successor: str) -> bool:
         return False
     try:
         tree = ast.parse(source)
-    except (SyntaxError, ValueError, RecursionError):
+    except SyntaxError, ValueError, RecursionError:
         return False
     return _imports(_without_fallbacks(tree, successor), backport)
 

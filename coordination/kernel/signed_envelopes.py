@@ -132,7 +132,7 @@ def read_unverified(message: Mapping[str, str]) -> Envelope:
     subject = f"a message from {short_repr(message['from'], 40)}"
     try:
         fields = json.loads(message["text"])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         fields = None
     if not isinstance(fields, dict):
         raise BadSignature(f"the text of {subject} must be a JSON object.")

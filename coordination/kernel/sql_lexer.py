@@ -27,7 +27,6 @@ class _Dialect(NamedTuple):
 
 
 def _dialect(*, plain: str, special: str) -> _Dialect:
-    # Early releases of Python 3.11 mismatch possessive groups, so these patterns have none.
     return _Dialect(
         plain=re.compile(rf"(?: {plain} )*", re.VERBOSE),
         special=re.compile(rf"{special} | (?P<code> . )", re.VERBOSE | re.DOTALL),

@@ -53,7 +53,7 @@ def unwrap(stored: Any) -> Any:
         value = _restore_types(stored["value"], stored["types"])
         added = {key: item for key, item in stored.items() if key not in _ENVELOPE_KEYS}
         return added | value if added else value
-    except (ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError):
+    except ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError:
         return stored
 
 

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from enum import StrEnum
-from typing import Any, Literal, Never, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, Literal, Never, Protocol, overload
 
 from asgiref.sync import iscoroutinefunction
 
@@ -31,9 +31,6 @@ from coordination.locks.core.types import Resource, ResourceKind
 from coordination.runtime.attempt_context import on_skip
 from coordination.transactions.participants.registry import project_participants
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 # All functions that one of contextlib's decorators returns share a code object.
 _CONTEXT_MANAGERS: dict[object, deferred_results.Wrapper] = {
     wrapper.__code__: wrapper for wrapper in (deferred_results.enter, deferred_results.aenter)
@@ -57,15 +54,15 @@ class SkippingDecorator(Protocol):
     """The decorator that `locked` returns when calls may be skipped, and so may return None."""
 
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Callable[P, Coroutine[Any, Any, R]], /
     ) -> Callable[P, Coroutine[Any, Any, R | None]]: ...
     @overload
-    def __call__(self, function: Callable[P, R], /) -> Callable[P, R | None]: ...
+    def __call__[**P, R](self, function: Callable[P, R], /) -> Callable[P, R | None]: ...
 
 
 @overload
-def locked(
+def locked[**P, R](
     name: Name,
     *,
     on_busy: Literal["wait", "raise", "retry"] = ...,
@@ -100,7 +97,7 @@ def locked(
     guard_commits: bool = True,
     **unknown: Never,
 ) -> SkippingDecorator: ...
-def locked(  # noqa: PLR0913
+def locked[**P](  # noqa: PLR0913
     name: Name,
     *,
     on_busy: str = OnBusy.WAIT,

@@ -3,7 +3,7 @@
 import logging
 import threading
 from collections.abc import Callable, Mapping
-from typing import Any, Never, TypeVar
+from typing import Any, Never
 
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import (
@@ -32,13 +32,11 @@ logger = logging.getLogger(__name__)
 
 OPTIONS = ("ttl", "using", "owner", "metadata", "guard_commits")
 
-T = TypeVar("T")
-
 
 class Election(BaseLock):
     """A candidate in a leader election. Create one with `election()`."""
 
-    def run(
+    def run[T](
         self,
         work: Callable[[Grant], T],
         *,
@@ -95,7 +93,7 @@ class Election(BaseLock):
             None, is_cancelled=stop.is_set if stop is not None else never_cancelled
         )
 
-    def _lead(
+    def _lead[T](
         self,
         term: Grant,
         work: Callable[[Grant], T],

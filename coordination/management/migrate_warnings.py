@@ -1,5 +1,7 @@
 """Makes `migrate` record the layout of the stores, and warn of abandoned data and old processes."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -77,7 +79,7 @@ def _abandoned_data(using: str) -> list[str]:
     return [_as_text(data) for data in found]
 
 
-def _as_text(data: "AbandonedData") -> str:
+def _as_text(data: AbandonedData) -> str:
     from coordination.health.rules.abandoned_problems import CHECK_ID, abandoned_problem
     from coordination.health.types import Problem
 

@@ -8,7 +8,6 @@ import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from coordination import registry, runtime
 from coordination.exceptions import ConflictError, InvalidArgument
@@ -41,7 +40,6 @@ JOIN_GRACE_S = 1.0
 """Extra seconds, beyond the length of one lease, for which `join` keeps retrying while another
 process holds the member name.
 """
-T = TypeVar("T")
 NO_LEASE = (-math.inf, -math.inf)
 _FORMER_NAMES = {"heartbeat": "beat", "notify_watchers": "tell", "reset_after_fork": "start_afresh"}
 
@@ -142,7 +140,7 @@ class Membership:
         check_weight(weight, member=member)
         try:
             member_data = dict(data or {})
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise InvalidArgument(f"data must be a dict, not {short_repr(data)}.") from None
         json_arguments(member_data, what=f"member {member!r}", bytes_max=DATA_BYTES_MAX)
         if self._pid != os.getpid():
@@ -234,7 +232,7 @@ class Membership:
         self.heartbeat()
         self._pid = os.getpid()
 
-    def _exclusively(self, call: Callable[[], T]) -> T:
+    def _exclusively[T](self, call: Callable[[], T]) -> T:
         """Run `call` under the mutex, with one deadline for all its requests and for the wait.
 
         The heartbeat thread holds the mutex while it waits for the store.

@@ -56,7 +56,7 @@ class Ring:
     """The owner of each slot. Empty if there are no members."""
 
     @classmethod
-    def of(cls, members: Mapping[Any, int], *, epoch: int = 0) -> "Ring":
+    def of(cls, members: Mapping[Any, int], *, epoch: int = 0) -> Ring:
         """Return the ring for a mapping of names to weights. Every process gets the same result.
 
         A member of weight 2 owns twice as many slots as one of weight 1.
@@ -101,11 +101,11 @@ class Ring:
         member = self._require(member)
         return [slot for slot, owner in enumerate(self.slots) if owner == member]
 
-    def with_member(self, member: Name, *, weight: int = 1) -> "Ring":
+    def with_member(self, member: Name, *, weight: int = 1) -> Ring:
         """Return the next epoch's ring, with the member added or reweighted. Raises like `of`."""
         return Ring.of({**self.members, member: weight}, epoch=self.epoch + 1)
 
-    def without_member(self, member: Name) -> "Ring":
+    def without_member(self, member: Name) -> Ring:
         """Return the next epoch's ring without the member.
 
         Raises InvalidArgument for an unknown member.
@@ -114,7 +114,7 @@ class Ring:
         remaining = {name: weight for name, weight in self.members.items() if name != member}
         return Ring.of(remaining, epoch=self.epoch + 1)
 
-    def preview(self, other: "Ring") -> Sequence[Transfer]:
+    def preview(self, other: Ring) -> Sequence[Transfer]:
         """Return the slot transfers that a change from this ring to `other` would cause."""
         before = self.slots or (None,) * SLOTS
         after = other.slots or (None,) * SLOTS

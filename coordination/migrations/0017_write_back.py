@@ -8,7 +8,7 @@ from coordination.migrations._existing import CreateWhereMissing
 from coordination.migrations._recorded import RecordedMigration
 
 
-def _id() -> "models.BigAutoField[int, int]":
+def _id() -> models.BigAutoField[int, int]:
     return models.BigAutoField(
         auto_created=True, primary_key=True, serialize=False, verbose_name="ID"
     )

@@ -8,7 +8,6 @@ import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TypeVar
 
 from django.db import Error, OperationalError
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -20,7 +19,6 @@ from coordination.migrations._recorded import run_deferred_sql
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 
 ATTEMPT_MS = 700
 """Less than the default `deadlock_timeout`, so that a deadlock ends the attempt, not a request."""
@@ -42,7 +40,7 @@ UNION ALL
     WHERE database = current_database() AND 0 = ANY(%s::int[]) ORDER BY prepared LIMIT 3)"""
 
 
-def run_with_short_locks(
+def run_with_short_locks[T](
     schema_editor: BaseDatabaseSchemaEditor,
     change: Callable[[BaseDatabaseSchemaEditor], T],
     *,

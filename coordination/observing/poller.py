@@ -68,7 +68,7 @@ class _Watch:
 class PolledWakeup(Wakeup):
     """A wakeup that a poller notifies when work is due."""
 
-    def __init__(self, poller: "Poller", every_s: float) -> None:
+    def __init__(self, poller: Poller, every_s: float) -> None:
         super().__init__()
         self.poller = poller
         self.every_s = every_s

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Never, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Never
 
 from coordination import registry
 from coordination.exceptions import InvalidArgument
@@ -24,9 +24,6 @@ from coordination.queues.client.options import (
 
 if TYPE_CHECKING:
     from coordination.queues.client.delivery import Delivery
-
-
-F = TypeVar("F", bound=Callable[..., object])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,7 +52,7 @@ class DeclaredConsumer:
 _declared: Final[dict[tuple[str, str], DeclaredConsumer]] = {}
 
 
-def consumer(  # noqa: PLR0913
+def consumer[F: Callable[..., object]](  # noqa: PLR0913
     name: Name,
     *,
     using: str | None = None,

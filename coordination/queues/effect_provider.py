@@ -70,7 +70,7 @@ class QueueEffects:
         return holds.cancel(declaration, [], branch=branch) is HoldState.CANCELLED
 
 
-def _declared_options(target: "queues.Queue") -> dict[str, Any]:
+def _declared_options(target: queues.Queue) -> dict[str, Any]:
     """Return the options that the caller passed for `target`, as keyword arguments of `queue()`."""
     return {
         declarations.OPTION_NAMES[field]: value / 1000 if field.endswith("_ms") else value

@@ -170,7 +170,7 @@ def on_committed(
     target.wake({queue: len(messages)})
 
 
-def _encode(raw: object, target: "queues.Queue") -> dict[str, Any]:
+def _encode(raw: object, target: queues.Queue) -> dict[str, Any]:
     """Validate a message and return its `OutgoingMessage` fields, without the default values."""
     if not isinstance(raw, Mapping) or "body" not in raw:
         raise InvalidArgument(

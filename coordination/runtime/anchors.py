@@ -9,9 +9,8 @@ import sys
 from contextlib import AsyncExitStack, ExitStack
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from types import FrameType
-from typing import TypeAlias
 
-Anchor: TypeAlias = tuple[int, int]
+type Anchor = tuple[int, int]
 
 _STACK_METHODS = frozenset(
     id(method.__code__)

@@ -8,14 +8,11 @@ from collections.abc import Callable
 from contextvars import Context, ContextVar, copy_context
 from copy import copy
 from functools import partial, wraps
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from django.conf import settings
 from django.core.cache import caches
 from django.db import connections
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _CHANGED_IN_PLACE: Final = {
     "asgiref.local": "builtins",  # a dict, which asgiref 3.8 does not copy before a change
@@ -38,7 +35,7 @@ def keep_clients(registry: object) -> None:
     _client_registries.append(registry)
 
 
-def run_attempt(function: Callable[..., T], /, *args: Any) -> T:
+def run_attempt[T](function: Callable[..., T], /, *args: Any) -> T:
     """Call `function` with an empty query log, and discard its changes to the context."""
     if settings.DEBUG:
         _clear_query_logs()
@@ -53,7 +50,7 @@ def run_attempt(function: Callable[..., T], /, *args: Any) -> T:
         _adopt_clients(context)
 
 
-def run_worker_job(job: Callable[[], T]) -> T:
+def run_worker_job[T](job: Callable[[], T]) -> T:
     """Run a worker's `job`, in which each call of an `attempt_in_worker` function is an attempt."""
     return run_attempt(partial(_run_marked, job, is_worker_job=True))
 
@@ -68,7 +65,7 @@ def is_in_attempt() -> bool:
     return _is_in_attempt.get()
 
 
-def attempt_in_worker(function: Callable[P, T]) -> Callable[P, T]:
+def attempt_in_worker[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Decorate a function that runs the project's code either in a worker, or for its caller.
 
     Only within `run_worker_job` is it an attempt. Elsewhere, also within such an attempt, it shares
@@ -85,7 +82,7 @@ def attempt_in_worker(function: Callable[P, T]) -> Callable[P, T]:
     return run
 
 
-def _run_marked(call: Callable[[], T], *, is_worker_job: bool) -> T:
+def _run_marked[T](call: Callable[[], T], *, is_worker_job: bool) -> T:
     _is_worker_job.set(is_worker_job)
     return call()
 

@@ -11,11 +11,8 @@ import math
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TypeVar
 
 from coordination.runtime import clock
-
-T = TypeVar("T")
 
 CLEANUP_S = 1.5
 """Seconds that all clean-up of a call may take after its deadline. The manual promises two."""
@@ -33,12 +30,12 @@ _NONE = _Deadline(math.inf, math.inf)
 _current: ContextVar[_Deadline] = ContextVar("coordination_deadline", default=_NONE)
 
 
-def run(call: Callable[[], T], *, until: float) -> T:
+def run[T](call: Callable[[], T], *, until: float) -> T:
     """Run `call` with the monotonic time `until` as its deadline, unless an earlier one applies."""
     return _run(call, _Deadline(until)) if until < _current.get().at else call()
 
 
-def run_cleanup(call: Callable[[], T]) -> T:
+def run_cleanup[T](call: Callable[[], T]) -> T:
     """Run `call` with `CLEANUP_S` more time. All clean-up steps of one call share that time.
 
     It counts from the deadline, or from the first such step if the process was stalled past it.
@@ -49,12 +46,12 @@ def run_cleanup(call: Callable[[], T]) -> T:
     return _run(call, _Deadline(deadline.cleanup_at, deadline.cleanup_at))
 
 
-def run_unlimited(call: Callable[[], T]) -> T:
+def run_unlimited[T](call: Callable[[], T]) -> T:
     """Run `call` without the current deadline, because it is not a step of the current call."""
     return _run(call, _NONE)
 
 
-def run_project_code(call: Callable[[], T]) -> T:
+def run_project_code[T](call: Callable[[], T]) -> T:
     """Run a project's code, which no deadline can interrupt, as a step of the current call.
 
     If the code returns after the deadline, the rest of the call is its clean-up, which starts then.
@@ -89,7 +86,7 @@ def cap_ms(limit_ms: int) -> int:
     return max(0, min(limit_ms, int((at - clock.monotonic()) * 1000)))
 
 
-def _run(call: Callable[[], T], deadline: _Deadline) -> T:
+def _run[T](call: Callable[[], T], deadline: _Deadline) -> T:
     previous = _current.get()
     try:
         _current.set(deadline)

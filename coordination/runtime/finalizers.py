@@ -2,12 +2,9 @@
 
 import sys
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def quiet_at_exit(finalizer: Callable[[T], None]) -> Callable[[T], None]:
+def quiet_at_exit[T](finalizer: Callable[[T], None]) -> Callable[[T], None]:
     """Ignore the errors of a `__del__` method during the interpreter's exit.
 
     By then, any module may have lost its globals, including those of gevent and the drivers. The

@@ -1,24 +1,21 @@
 """Thread locks that a `with` statement releases even if a signal handler raises.
 
-Python 3.14 runs signal handlers between a built-in `__enter__` and the start of the block. If one
+Python runs signal handlers between a built-in `__enter__` and the start of the block. If one
 raises there, as Celery's soft time limit does, the lock stays held and later calls hang.
 """
 
-import sys
 import threading
 from typing import Any, cast
-
-_IS_WITH_INTERRUPTIBLE = sys.version_info >= (3, 14)
 
 
 def mutex() -> threading.Lock:
     """Return a replacement for `threading.Lock()`."""
-    return cast("threading.Lock", _guarded(threading.Lock()))
+    return cast("threading.Lock", _GuardedLock(threading.Lock()))
 
 
-def reentrant_mutex() -> "threading.RLock":
+def reentrant_mutex() -> threading.RLock:
     """Return a replacement for `threading.RLock()`."""
-    return cast("threading.RLock", _guarded(threading.RLock()))
+    return cast("threading.RLock", _GuardedLock(threading.RLock()))
 
 
 def acquire_within(lock: Any, seconds: float) -> bool:
@@ -29,16 +26,12 @@ def acquire_within(lock: Any, seconds: float) -> bool:
     acquired: list[bool] = []
     try:
         # `extend` stores the result in C, where an assignment would come after the handler.
-        acquired.extend(map(lock.acquire, (True,), (seconds,)))
+        acquired.extend(map(lock.acquire, (True,), (seconds,), strict=True))
     except BaseException:
         if acquired == [True]:
             lock.release()
         raise
     return acquired[0]
-
-
-def _guarded(lock: object) -> object:
-    return _GuardedLock(lock) if _IS_WITH_INTERRUPTIBLE else lock
 
 
 class _GuardedLock:

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from random import random
-from typing import TypeVar
 
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.kernel.backoff import backoff_ms
@@ -61,10 +60,7 @@ class RetryPace:
         return extra_s
 
 
-T = TypeVar("T")
-
-
-def retry_if_unknown(call: Callable[[int], T], *, deadline_ms: int) -> T:
+def retry_if_unknown[T](call: Callable[[int], T], *, deadline_ms: int) -> T:
     """Run an idempotent `call(deadline_ms)`, and retry it once if its outcome is unknown.
 
     The call must be safe to repeat, for example because it carries an operation id for which the

@@ -266,7 +266,7 @@ class BackgroundThread:
         return has_work is not None and bool(has_work())
 
     def _start(self) -> None:
-        # A stopped thread may hold the mutex, and Python 3.11 would wait forever for a new thread.
+        # A thread that Python has stopped may hold the mutex.
         if sys.is_finalizing():
             raise RuntimeError(f"Cannot start the thread {self._name}, because Python is exiting.")
         with self.mutex:
@@ -299,7 +299,7 @@ class BackgroundThread:
         try:
             run()
         # A project's callback may exit, and under gevent a signal handler raises in any greenlet.
-        except (Exception, SystemExit, KeyboardInterrupt):
+        except Exception, SystemExit, KeyboardInterrupt:
             logger.exception("The thread %s failed; it will restart if it is needed.", self._name)
             time.sleep(RESTART_DELAY_S)
 

@@ -23,7 +23,7 @@ async def wait(event: asyncio.Event, seconds: float) -> bool:
     """Wait up to `seconds` for `event`, and clear it. Return whether it was set in time.
 
     Unlike `timeout`, this does not cancel the task, so it also works in the clean-up of a cancelled
-    task, where Python before 3.11.3 mistakes a timeout for another cancellation.
+    task.
     """
     is_over = False
 

@@ -5,15 +5,12 @@ Prefer an argument. These calls start in a thread or task that has no caller in 
 
 from collections.abc import Callable, Iterable, Sequence
 from threading import Event
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any
 
 from django.core.exceptions import AppRegistryNotReady
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-class Upcall(Generic[P, T]):
+class Upcall[**P, T]:
     """Forwards each call to the function that was connected when Django loaded the app."""
 
     def __init__(self) -> None:

@@ -22,7 +22,7 @@ Row = dict[str, Any]
 class EncryptedColumn:
     """A JSON or text column that holds encrypted values, in the selected rows of one database."""
 
-    rows: "QuerySet[Any]"
+    rows: QuerySet[Any]
     column: str
     convert: Callable[[ValueRewrite, Row], Any]
     """Returns the column's new content for a row, which has "pk", it and `context_fields`."""
@@ -63,7 +63,7 @@ class EncryptedColumn:
         changes = {self.column: row[self.column]}
         return retry_read_committed(lambda: unchanged.update(**changes), using=self.rows.db) > 0
 
-    def _with_text(self) -> "QuerySet[Any]":
+    def _with_text(self) -> QuerySet[Any]:
         # SQLite compares JSON as text, so a compare-and-set needs the exact stored text.
         rows: QuerySet[Any] = self.rows.annotate(text=Cast(self.column, TextField()))
         return rows

@@ -15,6 +15,8 @@ The `encrypt_*` functions return their input unchanged while encryption is off, 
 functions return clear values unchanged, so that data from before encryption still opens.
 """
 
+from __future__ import annotations
+
 import hmac
 import json
 import os
@@ -193,7 +195,7 @@ def _decrypt(key_id: str, encrypted: bytes, context: str) -> bytes:
         raise _damaged(context, key_id) from None
 
 
-def _is_empty(aead: "AESGCMSIV", nonce: bytes, ciphertext: bytes, associated: bytes) -> bool:
+def _is_empty(aead: AESGCMSIV, nonce: bytes, ciphertext: bytes, associated: bytes) -> bool:
     """Return whether `ciphertext` holds an empty value, by encrypting one with the same nonce.
 
     Some versions of OpenSSL cannot decrypt one: they reject its tag, and accept a tag of zeros.
@@ -214,7 +216,7 @@ def _damaged(context: str, key_id: str = "") -> DecryptionFailed:
 
 
 @conf.cached
-def cipher(key_id: str) -> "AESGCMSIV":
+def cipher(key_id: str) -> AESGCMSIV:
     """Return the cipher of a configured key. Raises ImproperlyConfigured without `cryptography`."""
     with CRYPTOGRAPHY.needed_by("COORDINATION['ENCRYPTION']"):
         from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV

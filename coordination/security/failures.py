@@ -4,6 +4,8 @@ Tracebacks have their own capped table in the coordinator's database, so they ta
 queue's store or in events. No decision depends on them: in an outage, only the log has them.
 """
 
+from __future__ import annotations
+
 import json
 import logging
 from collections.abc import Sequence
@@ -136,7 +138,7 @@ def save(sites: Sequence[FailureSite], *, error: str, traceback: str, worker: st
         logger.warning("Could not save a traceback, so only the log has it: %s", problem)
 
 
-def recent(object_type: str, name: str, part: str | None = None) -> "list[Failure]":
+def recent(object_type: str, name: str, part: str | None = None) -> list[Failure]:
     """Return the latest failures of an object, or of one of its parts, newest first."""
     from coordination.security.tables import Failure
 

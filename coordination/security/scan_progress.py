@@ -24,7 +24,7 @@ class ScanTotals:
     reasons: int = 0
     by_key: Counter[str | None] = field(default_factory=Counter)
 
-    def add(self, batch: "ScannedBatch | ScanTotals") -> None:
+    def add(self, batch: ScannedBatch | ScanTotals) -> None:
         """Add the counts of `batch` to these totals, and save its cursor for the next batch."""
         self.cursor, self.done = batch.cursor, batch.cursor is None
         self.rewritten += batch.rewritten

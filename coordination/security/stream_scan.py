@@ -82,6 +82,6 @@ def _pages(store: RedisStore, key: str) -> Iterator[list[Any] | None]:
 def _converted(change: ValueRewrite, convert: EntryConverter, value: bytes) -> bytes:
     try:
         return convert(change, value)
-    except (ValueError, LookupError, TypeError):  # not written by Concord
+    except ValueError, LookupError, TypeError:  # not written by Concord
         change.batch.uninspected += 1
         return value

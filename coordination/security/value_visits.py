@@ -106,7 +106,7 @@ def visit_json_text(
     try:
         key_id = encryption.key_id_of(json.loads(stored))
         clear = clear_json_text(stored, context)
-    except (DecryptionFailed, json.JSONDecodeError):
+    except DecryptionFailed, json.JSONDecodeError:
         batch.unreadable += 1
         replace = None
     if replace is not None and key_id != encryption.current_key_id():

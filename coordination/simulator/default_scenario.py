@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from coordination.simulator.faults import FaultSpace
-from coordination.simulator.rng import Item, SeededRandom
+from coordination.simulator.rng import SeededRandom
 from coordination.simulator.run import ProtocolAdapter
 from coordination.simulator.scheduler import Hops, SimulatedWorld, Simulation
 
@@ -22,7 +22,7 @@ class FixedChoices(SeededRandom):
         del share
         return False
 
-    def pick(self, items: Sequence[Item]) -> Item:
+    def pick[Item](self, items: Sequence[Item]) -> Item:
         """Return the first item."""
         return items[0]
 

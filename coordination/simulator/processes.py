@@ -59,7 +59,7 @@ class SimulatedTask:
         "work",
     )
 
-    def __init__(self, process: "SimulatedProcess", work: TaskSteps, message: object) -> None:
+    def __init__(self, process: SimulatedProcess, work: TaskSteps, message: object) -> None:
         self.process = process
         self.work = work
         self.message = message

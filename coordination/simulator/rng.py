@@ -4,9 +4,6 @@ The `random` module may change its output between Python versions, and seeds are
 """
 
 from collections.abc import Sequence
-from typing import TypeVar
-
-Item = TypeVar("Item")
 
 _MASK = (1 << 64) - 1
 
@@ -39,6 +36,6 @@ class SeededRandom:
         """Return True with a probability of `share` percent."""
         return self.below(100) < share
 
-    def pick(self, items: Sequence[Item]) -> Item:
+    def pick[Item](self, items: Sequence[Item]) -> Item:
         """Return one of the items."""
         return items[self.below(len(items))]

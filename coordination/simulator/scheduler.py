@@ -166,7 +166,7 @@ class Simulation:
             return
         try:
             request = task.work.send(result) if error is None else task.work.throw(error)
-        except (StopIteration, ConnectionBroken):
+        except StopIteration, ConnectionBroken:
             self._end_task(task)
             return
         if isinstance(request, int):

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from coordination import conf
 from coordination.kernel.transaction_ids import make_gid
@@ -28,8 +28,6 @@ from coordination.transactions.errors import RETRYABLE, AttemptMayBeRunning
 from coordination.transactions.execution import action_runner, completion
 from coordination.transactions.participants import branch_plan
 from coordination.transactions.participants.branch_plan import Enlistment
-
-T = TypeVar("T")
 
 REMAINING_MS = 30_000
 RETRY_DELAY_S = 0.05
@@ -76,7 +74,7 @@ class DrivenBranch:
         self.open = False
         return result
 
-    def _retry(self, step: Callable[[BranchWork], T]) -> T:
+    def _retry[T](self, step: Callable[[BranchWork], T]) -> T:
         """Retry a step while it raises a temporary error, as workers and the sweeper do."""
         until = clock.monotonic() + self.retry_timeout_s
         while True:

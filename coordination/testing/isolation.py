@@ -1,5 +1,7 @@
 """Give each test its own data on every store, and delete that data afterwards."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
@@ -143,7 +145,7 @@ def _is_configured(store: RedisStore) -> bool:
     return registry.redis_store(store.alias).address == store.address
 
 
-def _delete_tree(store: "ZooKeeperStore", top: str) -> None:
+def _delete_tree(store: ZooKeeperStore, top: str) -> None:
     from coordination.connections.zookeeper.requests import Delete, GetChildren, Multi
 
     paths: list[str] = []

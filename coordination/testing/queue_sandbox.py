@@ -1,5 +1,7 @@
 """The object that an isolated test uses to inspect and drain its queues, and to run its tasks."""
 
+from __future__ import annotations
+
 import json
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -114,7 +116,7 @@ class Sandbox:
             deliveries += batch
             _handle(batch[0], handler, raise_errors=raise_errors)
 
-    def run_tasks(self, *, max_runs: int = 100, limit: int = 1_000) -> "list[TaskResult[..., Any]]":
+    def run_tasks(self, *, max_runs: int = 100, limit: int = 1_000) -> list[TaskResult[..., Any]]:
         """Run the waiting tasks of every `QueueBackend` in this thread, and return their results.
 
         Tasks are retried as in a worker, but backoff, `Postpone` and `run_after` only decide their

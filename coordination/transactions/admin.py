@@ -1,5 +1,7 @@
 """Django admin pages for distributed transactions."""
 
+from __future__ import annotations
+
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -40,7 +42,7 @@ LIVE_AGE_MS = 1_000
 """A younger commit is ordinary work."""
 
 
-def _unsaved_row(commit: "LiveCommit") -> Transaction:
+def _unsaved_row(commit: LiveCommit) -> Transaction:
     """Return a stand-in for the row that a block's commit gets once it has ended."""
     return Transaction(
         gid=commit.gid,
@@ -309,7 +311,7 @@ class TransactionAdmin(InterventionAdmin):
             return [_unsaved_row(commit)]
         return super().selected_rows(request, queryset)
 
-    def _find_live(self, request: HttpRequest, gid: str) -> "LiveCommit | None":
+    def _find_live(self, request: HttpRequest, gid: str) -> LiveCommit | None:
         from coordination.transactions.deciding import lookup
 
         try:

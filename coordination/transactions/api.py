@@ -56,7 +56,7 @@ class DistributedTransaction(Enlisting):
         deadline: Seconds,
         key: Name | None = None,
         wait: bool = True,
-        then: "Signature[Any] | Task[..., Any] | None" = None,
+        then: Signature[Any] | Task[..., Any] | None = None,
         register: str | None = None,
     ) -> None:
         self.name = names.validate_name(name, what="transaction name")
@@ -287,7 +287,7 @@ def distributed_transaction(
     deadline: Seconds = _DEFAULT,
     key: Name | None = _DEFAULT,
     wait: bool = True,
-    then: "Signature[Any] | Task[..., Any] | None" = _DEFAULT,
+    then: Signature[Any] | Task[..., Any] | None = _DEFAULT,
     register: str | None = _DEFAULT,
     **unknown: Never,
 ) -> DistributedTransaction:

@@ -61,7 +61,7 @@ class BranchBusy(Exception):
     """Another attempt is already running this branch, so the current attempt has nothing to do."""
 
     @classmethod
-    def of(cls, branch_gid: str) -> "BranchBusy":
+    def of(cls, branch_gid: str) -> BranchBusy:
         """Return the error for this branch."""
         return cls(f"another attempt is still running branch {branch_gid}")
 

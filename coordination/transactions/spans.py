@@ -13,7 +13,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import wraps
-from typing import Concatenate, ParamSpec
+from typing import Concatenate
 
 from django.db import connections
 
@@ -39,10 +39,9 @@ CACHE_SIZE = 10_000
 A transaction that is evicted from the cache continues without spans.
 """
 
-P = ParamSpec("P")
 
 _TRACEPARENT = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
-_traceparents: "OrderedDict[str, str]" = OrderedDict()
+_traceparents: OrderedDict[str, str] = OrderedDict()
 
 
 def traceparent_of(gid: str) -> str:
@@ -161,7 +160,7 @@ def record_vote(span: RecordedSpan, vote: Vote, reason: str = "") -> None:
         span.fail(reason)
 
 
-def traced_prepare(
+def traced_prepare[**P](
     prepare: Callable[Concatenate[BranchWork, P], BranchBallot],
 ) -> Callable[Concatenate[BranchWork, P], BranchBallot]:
     """Decorate a function that prepares a branch, so that it runs in an OpenTelemetry span.

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from asgiref.sync import async_to_sync, iscoroutinefunction
 
@@ -20,8 +20,6 @@ from coordination.versions.stores.backends import version_store
 RETRIES_MAX = 10_000
 BASE_MS, CAP_MS = 4, 500
 """The initial and the maximum backoff, in milliseconds, before retrying after a write conflict."""
-
-T = TypeVar("T")
 
 
 class Attempts:
@@ -92,7 +90,7 @@ class OptimisticFunction:
         store = registry.route("optimistic", name, using=using)
         return Attempts(name, retries=retries, store=store)
 
-    def run(
+    def run[T](
         self,
         fn: Callable[[Attempt], T],
         name: names.Name,

@@ -108,7 +108,7 @@ class SharedScheduler(Scheduler):
             logger.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)
             try:
                 self.apply_async(entry, producer=producer, advance=False)
-            except (StoreUnavailable, OutcomeUnknown):
+            except StoreUnavailable, OutcomeUnknown:
                 raise  # the task stays due
             except Exception:
                 # One task that cannot be sent must not hold up the others.

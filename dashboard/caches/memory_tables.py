@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from django.http import HttpRequest, HttpResponse
 
@@ -14,11 +14,9 @@ from ..lists.filters import FilterError
 from ..lists.sorting import SortColumn, parse_sort
 from ..package import reverse_page
 
-Row = TypeVar("Row")
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MemoryTable(Generic[Row]):
+class MemoryTable[Row]:
     """A short table that is sorted (`?sort=`) and exported (`?format=`) in memory."""
 
     route: str

@@ -153,7 +153,7 @@ def _read_listing() -> RingListing:
     for alias in conf.current().stores:
         try:
             found, is_complete = _membership_rows(member_store(alias))
-        except (NotSupportedByStore, ImportError):
+        except NotSupportedByStore, ImportError:
             continue
         except CoordinationError as error:
             text = _("The rings in store {store} could not be read: {error}")
@@ -170,7 +170,7 @@ def _read_listing() -> RingListing:
 def _has_ring(alias: str) -> bool:
     try:
         return isinstance(operations.get_cache(alias), WriteMigrateCache)
-    except (InvalidArgument, ImportError):
+    except InvalidArgument, ImportError:
         return False
 
 

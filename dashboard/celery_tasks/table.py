@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 from django.db.models import QuerySet
 from django.db.models.functions import Coalesce
@@ -34,14 +34,12 @@ from ..lists.tables import SUGGESTED_VALUES, RecordTable
 from .filter_terms import NAME_COLUMNS, to_message_filter
 from .rows import CeleryMessageRow
 
-T = TypeVar("T")
-
 _ARGUMENT_CHARS: Final = 200
 _SCANNED_ROWS: Final = 2_000
 _TIME_DIGITS_MAX: Final = 18
 
 
-def read_each(call: Callable[[str], T]) -> DatabaseResults[T]:
+def read_each[T](call: Callable[[str], T]) -> DatabaseResults[T]:
     """Like `in_each`, with the time limit of a page's queries. Raises QueryTimeoutError."""
 
     def limited(using: str) -> T:
@@ -177,7 +175,7 @@ class CeleryTable(RecordTable[CeleryMessageRow]):
             self._filters[using, row_filter] = to_message_filter(applied, using)
         return self._filters[using, row_filter]
 
-    def _read_all(self, read: Callable[[str], Sequence[T]]) -> list[T]:
+    def _read_all[T](self, read: Callable[[str], Sequence[T]]) -> list[T]:
         results = read_each(read)
         self.unreadable.update(results.errors)
         return [item for items in results.found.values() for item in items]

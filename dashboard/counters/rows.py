@@ -295,7 +295,7 @@ class CounterChangeRow:
                 actor=row["actor"],
                 reason=str(data.get("reason", "")),
             )
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             return None
 
     @property

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import wraps
-from typing import Any, Final, Literal, ParamSpec, TypeVar, cast
+from typing import Any, Final, Literal, cast
 
 import django.db
 from django.db import connections
@@ -31,9 +31,6 @@ from ..database import QueryTimeoutError, is_table_unreadable, query_timeout
 from ..format.timestamps import now_ms
 from .freshness import Freshness, read_freshness
 from .queries import ObserverPosition, feed_position
-
-_Parameters = ParamSpec("_Parameters")
-_Result = TypeVar("_Result")
 
 
 def _ago(ms: int) -> str:
@@ -140,21 +137,21 @@ def current_digest() -> RecordsDigest | None:
     return _state.get()
 
 
-def until_changed(
+def until_changed[**Parameters, Result](
     *parts: Literal["locks", "counters", "queues", "caches", "history"],
     period_ms: int = limits.REREAD_MS,
-) -> Callable[[Callable[_Parameters, _Result]], Callable[_Parameters, _Result]]:
+) -> Callable[[Callable[Parameters, Result]], Callable[Parameters, Result]]:
     """Decorate a query, so that `reusing_results()` applies to it. Do not modify its results.
 
     The query runs again after any event, violation, incident or operator action, after a change in
     `parts`, and at each multiple of `period_ms`. A later `now_ms` or `as_of_ms` is not a change.
     """
 
-    def decorate(query: Callable[_Parameters, _Result]) -> Callable[_Parameters, _Result]:
+    def decorate(query: Callable[Parameters, Result]) -> Callable[Parameters, Result]:
         signature = inspect.signature(query)
 
         @wraps(query)
-        def read(*args: _Parameters.args, **kwargs: _Parameters.kwargs) -> _Result:
+        def read(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
             given = signature.bind(*args, **kwargs).arguments
             at_ms = given.pop("now_ms", 0) or given.pop("as_of_ms", 0)
             key = (query, *map(str, given.values()))
@@ -169,7 +166,7 @@ def until_changed(
                 if len(_results) >= limits.REUSED_RESULTS:
                     _results.clear()
                 _results[key] = version, result
-            return cast("_Result", result)
+            return cast("Result", result)
 
         return read
 

@@ -213,7 +213,7 @@ def _parse_frame(text: str | None) -> dict[str, Any]:
         raise SocketRefusedError(CLOSE_BAD_FRAME)
     try:
         frame = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise SocketRefusedError(CLOSE_NOT_JSON) from None
     if not isinstance(frame, dict):
         raise SocketRefusedError(CLOSE_BAD_FRAME)

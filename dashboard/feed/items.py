@@ -77,5 +77,5 @@ def _parse_row(row_class: type[ObjectRow], row: Mapping[str, Any]) -> ObjectRow 
     """
     try:
         return row_class.from_record(row)
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return None

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ..limits import PAGE_ROWS, VIEW_ROWS
 from ..lists.filters import RowFilter
 from ..lists.row_protocol import ListRow
 
-Row = TypeVar("Row", bound=ListRow)
 
-
-class LiveList(Generic[Row]):
+class LiveList[Row: ListRow]:
     """The first rows that match a filter, kept sorted as events arrive.
 
     If more rows match than it holds (`truncated`), it ignores rows that sort after its last row.

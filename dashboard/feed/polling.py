@@ -102,7 +102,7 @@ def _read_frames(request: HttpRequest, state: RecordsDigest) -> list[Frame]:
     position, freshness = state.position, state.freshness
     try:
         counts = NAVIGATION_COUNTS.read(freshness.as_of_ms)
-    except (QueryTimeoutError, DatabaseError):
+    except QueryTimeoutError, DatabaseError:
         counts = {}
     frames: list[Frame] = []
     filter_text = request.GET.get("filter", "")

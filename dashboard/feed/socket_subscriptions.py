@@ -126,7 +126,7 @@ class FeedSubscriber:
     async def _flush_until_closed(self) -> None:
         try:
             await self._send_loop()
-        except (TooFarBehindError, TimeoutError):
+        except TooFarBehindError, TimeoutError:
             self._closing = CLOSE_SLOW
         except OSError:
             return

@@ -23,7 +23,7 @@ _Result = TypeVar("_Result")
 _POOLS: Final = StoreThreadPools("feed", max_workers=QUERY_THREADS)
 
 
-async def run_query(
+async def run_query[**Parameters, Result](
     pool: str,
     query: Callable[_Parameters, _Result],
     *args: _Parameters.args,

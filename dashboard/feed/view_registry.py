@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar, cast
+from typing import cast
 
 from ..limits import VIEWS
 from .items import FeedItem
 from .polled_status import PolledStatus
 from .shared_views import SharedView
-
-_View = TypeVar("_View", bound=SharedView)
 
 
 class TooManyViewsError(Exception):
@@ -44,7 +42,7 @@ class ViewRegistry:
         """Whether events update any open view."""
         return bool(self._followers)
 
-    def acquire(self, view: _View) -> _View:
+    def acquire[View: SharedView](self, view: View) -> View:
         """Return the open view with the same kind and key, or else start loading this one.
 
         Raises:
@@ -62,7 +60,7 @@ class ViewRegistry:
             if view.follows:
                 self._followers.setdefault(view.follows, set()).add(view)
         self._open[key].references += 1
-        return cast("_View", self._open[key].view)
+        return cast("View", self._open[key].view)
 
     def release(self, view: SharedView) -> None:
         """Undo one `acquire()`. The last release stops the view's queries."""

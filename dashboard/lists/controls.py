@@ -65,7 +65,7 @@ def viewer_zone(request: HttpRequest) -> tzinfo:
     """Return the time zone that the browser reported, or UTC."""
     try:
         return ZoneInfo(request.COOKIES.get(ZONE_COOKIE, ""))
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         return UTC
 
 

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final, Generic, Protocol, Self, TypeVar
+from typing import Any, Final, Protocol, Self, TypeVar
 
 from django.db.models import Model, Q, QuerySet
 from django.db.models.functions import Collate
@@ -24,9 +24,7 @@ from .filters import FilterableRow, RowFilter
 # Fetch extra rows for time-dependent filters, because the in-memory test may reject some.
 _OVERFETCH_FACTOR: Final = 2
 
-Row = TypeVar("Row")
 _Filterable = TypeVar("_Filterable", bound=FilterableRow)
-Cursor = TypeVar("Cursor")
 _Read_co = TypeVar("_Read_co", covariant=True)
 _Cursor_contra = TypeVar("_Cursor_contra", contravariant=True)
 
@@ -58,7 +56,7 @@ class SortCursor(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RowPage(Generic[Row, Cursor]):
+class RowPage[Row, Cursor]:
     """One page of rows, with the cursors of the next and previous pages if they exist."""
 
     rows: tuple[Row, ...]
@@ -67,7 +65,7 @@ class RowPage(Generic[Row, Cursor]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ListQueries(Generic[Row, Cursor]):
+class ListQueries[Row, Cursor]:
     """The functions that read and count a list's rows, and build and parse its page cursors."""
 
     read: PageQuery[Row, Cursor]
@@ -149,7 +147,7 @@ def seek(
     )
 
 
-def matching_rows(
+def matching_rows[Filterable: FilterableRow](
     queryset: QuerySet[Any],
     read: Callable[[Mapping[str, Any]], _Filterable],
     *,

@@ -102,7 +102,7 @@ class ValueCursor:
                 case [int(now), str() | None as value, str(pk)] if 0 <= now < _LATEST_MS:
                     is_valid = b"\0" not in f"{value}{pk}".encode()
                     return cls(now_ms=now, value=value, pk=pk) if is_valid else None
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             pass
         return None
 
@@ -131,7 +131,7 @@ def sorted_parts(
                 continue
             try:
                 part = part.filter(_beyond(queryset, cursor, beyond))
-            except (ValidationError, ValueError, OverflowError):
+            except ValidationError, ValueError, OverflowError:
                 return  # the cursor belongs to another column, or was edited
             cursor = None
         yield part.order_by(f"{sign}{column}", f"{sign}pk")

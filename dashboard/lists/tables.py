@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from django.core.exceptions import ValidationError
 from django.db.models import QuerySet
@@ -27,11 +27,9 @@ SUGGESTED_VALUES: Final = 10
 _SCANNED_VALUES: Final = 5_000
 _SCANNED_ROWS: Final = 400
 
-Row = TypeVar("Row")
-
 
 @dataclass(frozen=True, slots=True)
-class PositionedRow(Generic[Row]):
+class PositionedRow[Row]:
     """A row of a sorted list with its cursor."""
 
     row: Row
@@ -39,7 +37,7 @@ class PositionedRow(Generic[Row]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RecordTable(Generic[Row]):
+class RecordTable[Row]:
     """A list page's queryset, with its sort columns, export columns and filter suggestions."""
 
     records: Callable[[str, RowFilter, int], QuerySet[Any]]
@@ -88,7 +86,7 @@ class RecordTable(Generic[Row]):
             key = records.model._meta.pk.attname
             try:
                 records = records.filter(pk__in=ids)
-            except (ValidationError, ValueError):
+            except ValidationError, ValueError:
                 return []
             found = {str(each[key]): each for each in records.values(*self._fields(records))}
             return self._complete([self.to_row(found[pk]) for pk in ids if pk in found], now_ms)

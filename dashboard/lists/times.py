@@ -75,7 +75,7 @@ def parse_moment_ms(text: str, context: TimeContext, *, is_end: bool) -> int | N
         return int(text.ljust(13, "0"))
     try:
         at = _parse_moment(text, context, is_end=is_end)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return to_us(at.astimezone(UTC)) // 1000 if _EPOCH <= at < _LATEST else None
 

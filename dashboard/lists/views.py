@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from http import HTTPStatus
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from django.http import (
     HttpRequest,
@@ -56,9 +56,6 @@ _EXPORT_S: Final = 20.0
 """An export is truncated after this long, so that the response is sent before a proxy times out."""
 _NO_FACETS: Final = Facets(items=())
 
-Row = TypeVar("Row")
-Cursor = TypeVar("Cursor")
-
 
 @dataclass(frozen=True, slots=True)
 class PlainListItem:
@@ -69,7 +66,7 @@ class PlainListItem:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ListPage(Generic[Row, Cursor]):
+class ListPage[Row, Cursor]:
     """The configuration and the view logic of one list page.
 
     A list that updates live in the browser must set `queries`, and its rows must implement

@@ -234,7 +234,7 @@ def _selected_locks(attempt: ActionAttempt) -> list[ActionAttempt]:
     keys = posted_ids(attempt.request)
     try:
         holders = json.loads(attempt.form.get("holders", ""))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         holders = None
     locks = []
     for key in keys:

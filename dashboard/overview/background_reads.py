@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from functools import partial
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from django.db import connections
 
@@ -23,12 +23,12 @@ _Value = TypeVar("_Value")
 
 
 @dataclass(frozen=True, slots=True)
-class _RunningRead(Generic[_Value]):
+class _RunningRead[Value]:
     future: Future[FigureReading[_Value]]
     deadline: float
 
 
-class BackgroundReads(Generic[_Value]):
+class BackgroundReads[Value]:
     """Runs functions that read data in background threads, with a limit on the caller's wait.
 
     Each function has a name, and at most one thread runs for each name.
@@ -38,9 +38,9 @@ class BackgroundReads(Generic[_Value]):
         self._timeout_s = timeout_s
         self._lock = threading.Lock()
         self._running: dict[str, _RunningRead[_Value]] = {}
-        self._readings = LastReadings[_Value]()
+        self._readings = LastReadings[Value]()
 
-    def read(
+    def read[_Value](
         self, reads: Mapping[str, Callable[[], _Value | None]]
     ) -> dict[str, FigureReading[_Value]]:
         """Run the named functions in threads. One that is late or fails gives its last result.
@@ -55,11 +55,11 @@ class BackgroundReads(Generic[_Value]):
             running = {name: self._running[name] for name in reads}
         return {name: self._wait_for(name, run) for name, run in running.items()}
 
-    def _wait_for(self, name: str, run: _RunningRead[_Value]) -> FigureReading[_Value]:
+    def _wait_for[_Value](self, name: str, run: _RunningRead[_Value]) -> FigureReading[_Value]:
         wait([run.future], timeout=max(0.0, run.deadline - monotonic()))
         return run.future.result() if run.future.done() else self._readings.last(name)
 
-    def _start(self, name: str, query: Callable[[], _Value | None]) -> _RunningRead[_Value]:
+    def _start[_Value](self, name: str, query: Callable[[], _Value | None]) -> _RunningRead[_Value]:
         future: Future[FigureReading[_Value]] = Future()
         # The thread saves the result, so that a function that is always late still shows values.
         read = partial(self._readings.read, name, query)
@@ -69,7 +69,7 @@ class BackgroundReads(Generic[_Value]):
         return _RunningRead(future, monotonic() + self._timeout_s)
 
 
-def _run(read: Callable[[], _Value], future: Future[_Value]) -> None:
+def _run[Value](read: Callable[[], _Value], future: Future[_Value]) -> None:
     try:
         try:
             with kept_connections():

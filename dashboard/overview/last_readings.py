@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final, TypeVar
 
 import django.db
 
@@ -19,7 +19,7 @@ _UNREADABLE: Final = (django.db.Error, QueryTimeoutError, CoordinationError)
 
 
 @dataclass(frozen=True, slots=True)
-class FigureReading(Generic[_Value]):
+class FigureReading[Value]:
     """A current or outdated value. It is None if no read has succeeded in this process."""
 
     value: _Value | None = None
@@ -27,14 +27,14 @@ class FigureReading(Generic[_Value]):
     """When an outdated value was read. None for a current one, so that a reread is no change."""
 
 
-class LastReadings(Generic[_Value]):
+class LastReadings[Value]:
     """The result of the last successful read for each name."""
 
     def __init__(self) -> None:
         self._readings: dict[str, FigureReading[_Value]] = {}
         conf.when_changed(self._readings.clear)  # the settings decide how errors are masked
 
-    def read(self, name: str, query: Callable[[], _Value | None]) -> FigureReading[_Value]:
+    def read[_Value](self, name: str, query: Callable[[], _Value | None]) -> FigureReading[_Value]:
         """Return the query's result, or the last one if it returns None or its server fails."""
         started_ms = now_ms()
         try:
@@ -46,6 +46,6 @@ class LastReadings(Generic[_Value]):
         self._readings[name] = FigureReading(value, last_read_ms=started_ms)
         return FigureReading(value)
 
-    def last(self, name: str) -> FigureReading[_Value]:
+    def last[_Value](self, name: str) -> FigureReading[_Value]:
         """Return the last result, marked as outdated."""
         return self._readings.get(name, FigureReading())

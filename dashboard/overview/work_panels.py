@@ -108,7 +108,7 @@ def failing_tasks(summaries: Iterable[TaskSummary]) -> dict[str, TaskSummary]:
     return {task_id: failing[task_id] for task_id in ids}
 
 
-def _worst_and_latest(
+def _worst_and_latest[Item](
     worst_first: list[_Item], failed_ms: Callable[[_Item], int | None]
 ) -> list[_Item]:
     """Choose the names to list. An incident that has ended must not hide the latest failure."""

@@ -53,7 +53,7 @@ def _find_source(kind: str, name: str) -> tuple[PayloadSource, str]:
     try:
         if name.isprintable():
             return SOURCES[kind], SOURCES[kind].url(name)
-    except (KeyError, NoReverseMatch, ValueError):
+    except KeyError, NoReverseMatch, ValueError:
         pass
     raise BadRequest(
         "Cannot reveal the values: the posted 'name' or the kind of object in the URL is invalid. "

@@ -134,7 +134,7 @@ def _find_used_pages(text: str) -> list[SearchResult]:
         return pages
     try:
         counts = count_records(now_ms())
-    except (QueryTimeoutError, DatabaseError):
+    except QueryTimeoutError, DatabaseError:
         counts = {}
     unused_urls = set(map(reverse_page, unused_pages(counts)))
     return [page for page in pages if page.url not in unused_urls]

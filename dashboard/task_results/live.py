@@ -90,6 +90,6 @@ def _read(row_filter: RowFilter, now_ms: int, limit: int) -> FirstRows | None:
     try:
         with statement_deadline(database):
             found, has_more = newest.first(row_filter, now_ms=now_ms, limit=limit)
-    except (DatabaseError, QueryTimeoutError):
+    except DatabaseError, QueryTimeoutError:
         return None
     return tuple(positioned.row for positioned in found), has_more

@@ -159,7 +159,7 @@ def listed_database(request: HttpRequest, backends: TaskBackends) -> str:
                 (each for each in backends.databases if selected.using(each).exists()), first
             )
         return filtered_database(parse_filter(request.GET.get("q", ""), GRAMMAR), backends)
-    except (FilterError, SelectionError):
+    except FilterError, SelectionError:
         return first  # the list reports the error
 
 

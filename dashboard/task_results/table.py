@@ -90,7 +90,7 @@ def _page(scope: TaskScope, cursor: ValueCursor | None, limit: int, *, oldest: b
         return scope.first(limit, oldest=oldest)
     try:
         at = instants(datetime.fromisoformat(cursor.value or ""))[0]
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return Q(pk__in=[])  # the cursor belongs to another column, or was edited
     if oldest:
         later = Q(enqueued_at__gt=at) | Q(pk__gt=cursor.pk)

@@ -141,7 +141,7 @@ def task_summary(request: HttpRequest) -> HttpResponse:
         context = summary_context(request.GET, backends)
     except FilterError as error:
         context = {"error": str(error)}
-    except (DatabaseError, QueryTimeoutError):
+    except DatabaseError, QueryTimeoutError:
         return _render_unavailable(request, backends)
     return render_page(
         request,
@@ -164,7 +164,7 @@ def schedule(request: HttpRequest) -> HttpResponse:
         return _render_unavailable(request, backends)
     try:
         document = read_schedules()
-    except (CoordinationError, DatabaseError):
+    except CoordinationError, DatabaseError:
         return _render_unavailable(request, backends)
     denied = {
         "run": disabled_reason(request, Action.RUN_SCHEDULE),

@@ -101,7 +101,7 @@ def diagnose(gid: str) -> tuple[TransactionProgress, Explanation] | None:
     """Return a transaction's current state, or None if no database that responds has it."""
     try:
         return stuck_transactions.diagnose(gid, language=get_language())
-    except (InvalidArgument, StoreUnavailable):
+    except InvalidArgument, StoreUnavailable:
         return None
 
 

@@ -237,7 +237,7 @@ def _progress(row: TransactionDisplayRow) -> TransactionProgress | None:
         return None
     try:
         return next(iter(stuck_transactions.read([row.gid])), None)
-    except (CoordinationError, StatementError):
+    except CoordinationError, StatementError:
         return None
 
 
@@ -264,7 +264,7 @@ def _explanation(
         return None
     try:
         explanation = stuck_transactions.explain_transaction(row.gid, language=get_language())
-    except (CoordinationError, StatementError):
+    except CoordinationError, StatementError:
         return None
     texts = {f"{each.label}: {each.error}": f"{each.label}: {errors[each]}" for each in errors}
     blocks = tuple(texts.get(block, block) for block in explanation.blocks)
@@ -274,7 +274,7 @@ def _explanation(
 def _manual_steps(gid: str) -> list[BranchSnapshot]:
     try:
         return manual_steps.candidates(gid)
-    except (CoordinationError, StatementError):
+    except CoordinationError, StatementError:
         return []
 
 
@@ -300,7 +300,7 @@ def _awaits_own_commit(row: _AnyTransaction) -> bool:
 def _awaits_external_pivot(row: _AnyTransaction) -> bool:
     try:
         return _awaits_own_commit(row) and uncertain_pivots.is_awaited(row.gid)
-    except (CoordinationError, StatementError):
+    except CoordinationError, StatementError:
         return False
 
 

@@ -110,7 +110,7 @@ def get_login_url() -> str:
     return reverse_page("login")
 
 
-def sign_in_required(view: ViewFunction[_Params]) -> ViewFunction[_Params]:
+def sign_in_required[**Params](view: ViewFunction[_Params]) -> ViewFunction[_Params]:
     """Decorate a view to redirect anonymous users to the login page, and to disable caching.
 
     If the view raises PermissionDenied, the user gets a 403 page with its message.
@@ -133,7 +133,7 @@ def sign_in_required(view: ViewFunction[_Params]) -> ViewFunction[_Params]:
     return never_cache(guarded)
 
 
-def viewer_required(view: ViewFunction[_Params]) -> ViewFunction[_Params]:
+def viewer_required[**Params](view: ViewFunction[_Params]) -> ViewFunction[_Params]:
     """Decorate a view like `sign_in_required`, and also require permission to see the dashboard."""
 
     @wraps(view)

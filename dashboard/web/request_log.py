@@ -27,6 +27,6 @@ def _route_of(record: logging.LogRecord) -> str | None:
     try:
         target = record.getMessage().split()[1]
         match = resolve(target.partition("?")[0])
-    except (IndexError, Resolver404):
+    except IndexError, Resolver404:
         return None
     return match.url_name if PACKAGE in match.app_names else None

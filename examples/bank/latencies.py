@@ -18,11 +18,11 @@ class Latencies:
         """Record one duration. Durations below 0.1 ms count as 0.1 ms."""
         self.buckets[math.ceil(math.log(max(duration_ms, 0.1), _STEP))] += 1
 
-    def copy(self) -> "Latencies":
+    def copy(self) -> Latencies:
         """Return an independent copy."""
         return Latencies(self.buckets.copy())
 
-    def since(self, earlier: "Latencies") -> "Latencies":
+    def since(self, earlier: Latencies) -> Latencies:
         """Return the durations recorded since `earlier` was copied from this histogram."""
         return Latencies(self.buckets - earlier.buckets)
 

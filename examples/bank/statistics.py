@@ -53,7 +53,7 @@ class LoadStatistics:
         """Completed transactions per second."""
         return self.completed / self.seconds if self.seconds > 0 else 0.0
 
-    def since(self, earlier: "LoadStatistics") -> "LoadStatistics":
+    def since(self, earlier: LoadStatistics) -> LoadStatistics:
         """Return the part of these statistics that was recorded after `earlier`."""
         return LoadStatistics(
             seconds=self.seconds - earlier.seconds,

@@ -154,7 +154,7 @@ class BranchRequestHandler(BaseHTTPRequestHandler):
 
     protocol_version = "HTTP/1.1"
     timeout = 60
-    server: "BankServer"
+    server: BankServer
 
     def do_POST(self) -> None:
         """Verify the request, run its phase and send the signed response."""

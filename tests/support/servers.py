@@ -37,7 +37,7 @@ servers = Servers("postgresql", "redis")
 @pytest.hookimpl(wrapper=True)
 def pytest_load_initial_conftests(
     early_config: pytest.Config,
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     """Start the servers before pytest-django's hook loads the settings."""
     os.environ.update(
         DEBUG="0", DEMO="1", HTTPS="0", SECRET_KEY="only-for-tests", STATIC_MANIFEST="0"

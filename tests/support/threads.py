@@ -3,14 +3,11 @@
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from django.db import connections
 
-T = TypeVar("T")
 
-
-def at_once(*calls: Callable[[], T]) -> list[T]:
+def at_once[T](*calls: Callable[[], T]) -> list[T]:
     """Start all calls together, each in its own thread, and return their results in order."""
     start = threading.Barrier(len(calls))
 
@@ -22,7 +19,7 @@ def at_once(*calls: Callable[[], T]) -> list[T]:
         return [future.result() for future in [threads.submit(run, call) for call in calls]]
 
 
-def disconnected(call: Callable[[], T]) -> T:
+def disconnected[T](call: Callable[[], T]) -> T:
     """Run a call, then close the database connections that it opened in this thread."""
     try:
         return call()

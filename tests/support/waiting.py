@@ -67,5 +67,5 @@ async def apass_time(seconds):
 def _source(condition):
     try:
         return inspect.getsource(condition).strip()
-    except (OSError, TypeError):
+    except OSError, TypeError:
         return repr(condition)

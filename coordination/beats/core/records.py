@@ -51,7 +51,7 @@ class BeatSchedule:
         return json.dumps(fields, sort_keys=True)
 
     @classmethod
-    def from_json(cls, text: str) -> "BeatSchedule":
+    def from_json(cls, text: str) -> BeatSchedule:
         """Parse a schedule, ignoring fields that newer versions added."""
         fields = json.loads(text)
         return cls(app=fields["app"], entries=fields["entries"], source=fields["source"])

@@ -5,7 +5,7 @@ A hit in this process's memory returns at once. Other calls run in a thread pool
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from django.core.cache.backends.base import DEFAULT_TIMEOUT
 
@@ -20,7 +20,6 @@ from coordination.connections.thread_pools import StoreThreadPools
 THREADS = 32
 """The maximum number of concurrent async calls per cache."""
 
-T = TypeVar("T")
 _threads = StoreThreadPools("cache", max_workers=THREADS, needs_tenant=True)
 
 
@@ -152,7 +151,7 @@ class AsyncCacheMethods(KeyedCache):
         """Async version of `get_entry`: return the value with its metadata, or None on a miss."""
         return await self._with_keys([key], version, lambda: self.get_entry(key, version))
 
-    async def in_thread(self, call: Callable[[], T], *, calls: int = 1) -> T:
+    async def in_thread[T](self, call: Callable[[], T], *, calls: int = 1) -> T:
         """Run `call` in a thread pool and await its result.
 
         `calls` is the maximum number of Redis round trips that `call` makes. The time limit for
@@ -160,7 +159,7 @@ class AsyncCacheMethods(KeyedCache):
         """
         return await _threads.run(call, store=self.tiers.values, calls=calls)
 
-    async def _with_keys(
+    async def _with_keys[T](
         self, keys: Sequence[Any], version: int | None, call: Callable[[], T], *, calls: int = 1
     ) -> T:
         """Run the blocking cache operation `call` in a thread pool, and await its result.

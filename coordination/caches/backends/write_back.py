@@ -8,7 +8,7 @@ import logging
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from django.core.cache.backends.base import default_key_func
 from django.db import Error as DatabaseError
@@ -50,8 +50,6 @@ logger = logging.getLogger(__name__)
 
 RETRY_MS, RETRY_MS_MAX = 2, 100
 """The first and the longest retry delay of a caller that waits for a flush to the database."""
-
-T = TypeVar("T")
 
 
 class WriteBackTiers(Tiers):
@@ -295,7 +293,7 @@ class WriteBackCache(CoherentCache):
             key_list or (), None, lambda: self.flush(key_list, wait), calls=calls
         )
 
-    async def in_thread(self, call: Callable[[], T], *, calls: int = 1) -> T:
+    async def in_thread[T](self, call: Callable[[], T], *, calls: int = 1) -> T:
         """Run `call` in a thread pool, with a time limit that is extended by JOURNAL["WAIT"].
 
         A write-back operation may have to load a value from the database, or wait for space in a

@@ -312,7 +312,7 @@ class WriteNotifyCache(CoherentCache):
         if tiers is not None and tiers.options.raw.get("CLOSE_CONNECTION", default):
             tiers.values.store.close()
 
-    def _with_prefix(self, prefix: str | None) -> "WriteNotifyCache":
+    def _with_prefix(self, prefix: str | None) -> WriteNotifyCache:
         if prefix is None or prefix == self.key_prefix:
             return self
         return type(self)(self._location, self._params | {"KEY_PREFIX": prefix})

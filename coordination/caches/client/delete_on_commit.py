@@ -9,6 +9,8 @@ If the process dies after COMMIT, the markers expire, and `concord sweep` delete
 row lists. A rollback, including one to a savepoint, discards the row and cancels steps 2 and 3.
 """
 
+from __future__ import annotations
+
 import logging
 import secrets
 from collections.abc import Sequence
@@ -182,7 +184,7 @@ def _is_read_only(connection: BaseDatabaseWrapper) -> bool:
         return bool(cursor.fetchone() == ("on",))
 
 
-def _insert_row(tiers: Tiers, names: Sequence[bytes], *, token: str, using: str) -> "CacheRemoval":
+def _insert_row(tiers: Tiers, names: Sequence[bytes], *, token: str, using: str) -> CacheRemoval:
     # Imported here because caches can be used before the models are loaded.
     from coordination.caches.stores.tables import CacheRemoval
 

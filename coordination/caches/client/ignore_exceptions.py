@@ -4,7 +4,7 @@ import inspect
 import logging
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from django.conf import settings
 
@@ -15,8 +15,6 @@ from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 
 OUTAGES = (StoreUnavailable, OutcomeUnknown, RedisReplyError)
 
-Method = TypeVar("Method", bound=Callable[..., Any])
-
 
 def log_ignored(error: Exception) -> None:
     """Log an error that IGNORE_EXCEPTIONS suppressed, if django-redis's settings ask for that."""
@@ -25,7 +23,9 @@ def log_ignored(error: Exception) -> None:
         logging.getLogger(name).error("Exception ignored", exc_info=error)
 
 
-def ignorable(method: Method, fallback: Callable[..., Any] = lambda *_, **__: None) -> Method:
+def ignorable[Method: Callable[..., Any]](
+    method: Method, fallback: Callable[..., Any] = lambda *_, **__: None
+) -> Method:
     """Wrap a sync or async cache method so that it implements django-redis's IGNORE_EXCEPTIONS.
 
     If Redis fails and the cache has that option set, the wrapper calls `fallback` with the method's

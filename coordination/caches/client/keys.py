@@ -120,7 +120,7 @@ class KeyedCache(BaseCache):
             if not self._has_fixed_keys and (name := self._names.get(text)):
                 return name
             name = text.encode()
-        except (RecursionError, ValueError):
+        except RecursionError, ValueError:
             _check_text(key, what="key")
             _check_text(version, what="version")
             raise
@@ -174,7 +174,7 @@ def base_prefix(prefix: object) -> str:
     def render() -> str:
         try:
             return str(prefix)
-        except (AttributeError, LookupError):  # it needs a current tenant
+        except AttributeError, LookupError:  # it needs a current tenant
             return ""
 
     if id(prefix) not in _base_prefixes:

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from difflib import get_close_matches
 from enum import StrEnum
-from typing import Any, TypeVar
+from typing import Any
 
 from coordination.caches.core.types import NotifyMode, OnStale
 from coordination.connections.redis.cache_settings import CONNECTION_OPTIONS
@@ -54,8 +54,6 @@ _CLIENT_ALTERNATIVES = {
     "HerdClient": "get_or_set() prevents stampedes, with OPTIONS['SERVE_STALE_FOR'] if wanted",
     "ShardClient": "to spread caches over several servers, put a Redis Cluster in LOCATION",
 }
-
-Choice = TypeVar("Choice", bound=StrEnum)
 
 
 class CopyMode(StrEnum):
@@ -239,7 +237,7 @@ def _check_client(path: object, where: str) -> None:
     )
 
 
-def parse_choice(
+def parse_choice[Choice: StrEnum](
     kind: type[Choice], options: Mapping[str, object], key: str, default: Choice, where: str
 ) -> Choice:
     """Return the member of the enum `kind` that an option names."""

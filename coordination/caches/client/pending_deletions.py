@@ -2,6 +2,8 @@
 Redis.
 """
 
+from __future__ import annotations
+
 import logging
 from datetime import timedelta
 from typing import TYPE_CHECKING
@@ -57,7 +59,7 @@ def sweep_database(using: str) -> int:
     return sum(_sweep_cache(due.filter(cache=alias), tiers.get(alias)) for alias in aliases)
 
 
-def _sweep_cache(due: QuerySet[CacheRemoval], tiers: "Tiers | None") -> int:
+def _sweep_cache(due: QuerySet[CacheRemoval], tiers: Tiers | None) -> int:
     """Delete the cache keys listed in one cache's oldest `CacheRemoval` rows, then delete those
     rows.
 

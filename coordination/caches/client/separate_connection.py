@@ -4,7 +4,6 @@ The work runs in another thread, which uses the same django-tenants tenant as th
 """
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from django.db import connections
 
@@ -14,22 +13,21 @@ from coordination.connections.thread_pools import StoreThreadPools, bind
 
 THREADS = 4
 
-T = TypeVar("T")
 _threads = StoreThreadPools("cache-apart", max_workers=THREADS)
 
 
-def run_outside_transaction(call: Callable[[], T], *, using: str) -> T:
+def run_outside_transaction[T](call: Callable[[], T], *, using: str) -> T:
     """Return `call()`, run on a separate connection to the database `using`."""
     return _threads.executor(using).submit(_run_without_pool, bind(call), using).result()
 
 
-def _run_without_pool(call: Callable[[], T], using: str) -> T:
+def _run_without_pool[T](call: Callable[[], T], using: str) -> T:
     # Bypass the pool: each waiting caller holds a pooled connection, so the pool may be empty.
     patches.set_connection(using, without_pool(using))
     return run_and_close_connections(call)
 
 
-def run_and_close_connections(call: Callable[[], T]) -> T:
+def run_and_close_connections[T](call: Callable[[], T]) -> T:
     """Return `call()`, then close this thread's connections, because no request will close them."""
     try:
         return call()

@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from datetime import timedelta
 from functools import partial
 from numbers import Number
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from coordination import runtime
 from coordination.caches.client.consistency_levels import ReadContext, request_writes
@@ -51,8 +51,6 @@ from coordination.kernel.reprs import short_repr
 from coordination.runtime import clock
 from coordination.runtime.wakeup import Latch
 from coordination.security.encryption import current_key_id
-
-T = TypeVar("T")
 
 NOTIFY_VALUE_BYTES_MAX = 4_096
 """The largest value that `NotifyMode.AUTO` includes in a notification."""
@@ -483,7 +481,7 @@ class Tiers:
             notify is NotifyMode.AUTO and len(stored) <= NOTIFY_VALUE_BYTES_MAX
         )
 
-    def _change(self, keys: Sequence[bytes], send: Callable[[], T]) -> T:
+    def _change[T](self, keys: Sequence[bytes], send: Callable[[], T]) -> T:
         """Return the result of `send`, which changes `keys` in Redis."""
         try:
             return send()

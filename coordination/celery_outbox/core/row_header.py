@@ -38,7 +38,7 @@ def decode(headers: Mapping[str, Any]) -> RowHeader | None:
 def _parse(value: str | bytes, expected_identity: str) -> RowHeader | None:
     try:
         node, using, id_, copy_id, identity = map(str, json.loads(value))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     if identity != expected_identity or not _ID.fullmatch(id_) or not _ID.fullmatch(copy_id):
         return None

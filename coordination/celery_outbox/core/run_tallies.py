@@ -1,11 +1,9 @@
 """Adds up the runs of Celery tasks, and combines saved sums with the rows between them."""
 
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from coordination.celery_outbox.core.states import CeleryState
-
-Key = TypeVar("Key")
 
 OUTCOMES: Final = {
     "success": (CeleryState.SUCCEEDED,),
@@ -52,7 +50,7 @@ def add_up(tallies: Iterable[RunTally]) -> RunTally:
     )
 
 
-def by_key(tallies: Iterable[tuple[Key, RunTally]]) -> dict[Key, RunTally]:
+def by_key[Key](tallies: Iterable[tuple[Key, RunTally]]) -> dict[Key, RunTally]:
     """Add up the tallies that have the same key."""
     groups: dict[Key, list[RunTally]] = {}
     for key, tally in tallies:

@@ -3,22 +3,20 @@
 import inspect
 from collections.abc import Callable
 from functools import partial, wraps
-from typing import Any, Final, TypeVar, cast, overload
+from typing import Any, Final, cast, overload
 
 from django.db import DEFAULT_DB_ALIAS
 
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 _MARK: Final = "_concord_once"
 
 
 @overload
-def once(function: F, /) -> F: ...
+def once[F: Callable[..., Any]](function: F, /) -> F: ...
 @overload
-def once(*, using: str = DEFAULT_DB_ALIAS) -> Callable[[F], F]: ...
+def once[F: Callable[..., Any]](*, using: str = DEFAULT_DB_ALIAS) -> Callable[[F], F]: ...
 def once(function: Any = None, /, *, using: str = DEFAULT_DB_ALIAS) -> Any:
     """Make a Celery task's database effects happen once for each task id.
 

@@ -35,7 +35,7 @@ def read_arguments(row: Any) -> CallArguments | None:
         for name, real in call.plain.items():
             visible = shown[name] if name in shown else hidden_arguments.without_hidden(real)
             values[name] = real if visible == real else HiddenValue(shown=visible, real=real)
-    except (DecryptionFailed, ValueError, TypeError, RecursionError):
+    except DecryptionFailed, ValueError, TypeError, RecursionError:
         return None
     return CallArguments(**values)
 
@@ -48,7 +48,7 @@ def undecoded_type(row: Any) -> str | None:
 
     try:
         message = payloads.from_payload(row.payload or b"", row.id)
-    except (DecryptionFailed, ValueError, TypeError):
+    except DecryptionFailed, ValueError, TypeError:
         return None
     if celery_calls.read_json_call(message) is not None:
         return None

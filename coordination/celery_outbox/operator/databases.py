@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from django.db import connections, router
 
@@ -16,18 +15,18 @@ from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.introspection import has_table, writable_aliases
 from coordination.connections.django_db.replicas import is_replica
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
-class DatabaseResults(Generic[T]):
+class DatabaseResults[T]:
     """What each database has returned, and the error of each that has failed."""
 
     found: dict[str, T] = field(default_factory=dict)
     errors: dict[str, Exception] = field(default_factory=dict)
 
 
-def in_each(call: Callable[[str], T], aliases: Iterable[str] | None = None) -> DatabaseResults[T]:
+def in_each[T](
+    call: Callable[[str], T], aliases: Iterable[str] | None = None
+) -> DatabaseResults[T]:
     """Call a function with the alias of each database that has the table and is no replica."""
     results: DatabaseResults[T] = DatabaseResults()
     for using in writable_aliases() if aliases is None else aliases:

@@ -55,7 +55,7 @@ class TalliedRuns(NamedTuple):
     complete_from_us: int = 0
     """Earlier runs may be missing, because of the limit. It is 0 if none is."""
 
-    def only(self, state: str) -> "TalliedRuns":
+    def only(self, state: str) -> TalliedRuns:
         """Return the tallies of one state."""
         return self._replace(tallies=[each for each in self.tallies if each[0].state == state])
 

@@ -17,7 +17,7 @@ def read_traceback(row: Any) -> str | HiddenValue | None:
         return None
     try:
         failure = stored_failures.from_column(row.failure, row.id)
-    except (DecryptionFailed, ValueError, TypeError):
+    except DecryptionFailed, ValueError, TypeError:
         return None
     if failure.without_hidden:
         return HiddenValue(shown=failure.without_hidden, real=failure.traceback)

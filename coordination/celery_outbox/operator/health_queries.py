@@ -47,7 +47,7 @@ class OutboxSymptoms:
     now_us: int
 
     @classmethod
-    def of(cls, using: str) -> "OutboxSymptoms":
+    def of(cls, using: str) -> OutboxSymptoms:
         """Begin a look at the database's present time."""
         return cls(using, databases.now_us(using))
 

@@ -127,7 +127,7 @@ def _read(row: _RowSummary, payload: bytes | None, reason: CancelReason) -> Canc
                 return None
             calls = celery_calls.read_calls(row.name, message)
             key = message.headers.get(LOCK_KEY_HEADER)
-    except (DecryptionFailed, ValueError, TypeError, KeyError):
+    except DecryptionFailed, ValueError, TypeError, KeyError:
         pass
     if row.starts:  # a lost run may have sent its successors
         calls = calls[:1]

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from celery import Celery
 from django.db import connections
@@ -35,8 +35,6 @@ from coordination.connections.celery_messages import RecordingProducer
 from coordination.connections.django_db import atomic_blocks, testcase
 from coordination.connections.django_db.async_connection_thread import outside_event_loop
 from coordination.runtime import testmode
-
-T = TypeVar("T")
 
 _POSITIONAL: Final = tuple(inspect.signature(Celery.send_task).parameters)[2:]
 _WAITS: Final = ("wait_for_pending", "iter_native")
@@ -120,12 +118,12 @@ def _note_successors(task: OutgoingTask, options: Mapping[str, Any]) -> None:
         task.add_header(celery_calls.SUCCESSORS_HEADER, value=calls)
 
 
-def _in_callers_transaction(call: Callable[[], T]) -> T:
+def _in_callers_transaction[T](call: Callable[[], T]) -> T:
     """Run `call` where it sees the connections of the sync code that waits for this coroutine."""
     return thread_pools.call_in_sync_caller(partial(_in_atomic_around_loop, call))
 
 
-def _in_atomic_around_loop(call: Callable[[], T]) -> T:
+def _in_atomic_around_loop[T](call: Callable[[], T]) -> T:
     if asyncio._get_running_loop() is not None and not atomic_blocks.open_aliases():
         # Django hides a thread's connections from its event loop. An `atomic()` among them is
         # around the loop, as around `asyncio.run()`, and so cannot end while the coroutine runs.

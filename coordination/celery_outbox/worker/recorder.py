@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from django.db import connections
 
@@ -34,7 +34,6 @@ from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 BATCH_SIZE: Final = 100
 RENEW_S: Final = 3.0
@@ -101,7 +100,7 @@ class DatabaseRecorder:
         self,
         using: str,
         *,
-        renew: Callable[["DatabaseRecorder"], None],
+        renew: Callable[[DatabaseRecorder], None],
         on_change: Callable[[], None],
     ) -> None:
         """The thread calls `renew` regularly, and `on_change` when `availability` changes."""
@@ -244,7 +243,7 @@ class DatabaseRecorder:
                 self._wakeup.set()
                 return
 
-    def _attempt(self, change: Callable[[], T]) -> T | None:
+    def _attempt[T](self, change: Callable[[], T]) -> T | None:
         """Return `change()`, or None if the change itself is wrong and would block all others."""
         try:
             return change()

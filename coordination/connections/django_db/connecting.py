@@ -42,7 +42,7 @@ Host = tuple[str, ...]
 """The `(host, hostaddr, port)` of one server. The database's HOST setting may list several."""
 
 
-_connecting: "ContextVar[DeadlineDriver | None]" = ContextVar("coordination_connect", default=None)
+_connecting: ContextVar[DeadlineDriver | None] = ContextVar("coordination_connect", default=None)
 """The driver of the `connect_by` call that this thread is in. Django's pool is shared by all."""
 
 

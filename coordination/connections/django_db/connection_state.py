@@ -94,7 +94,7 @@ class LimitLayer(Protocol):
     custom_s: float | None
     on_slow: Callable[[], object] | None
     until: float
-    outer: "LimitLayer | None"
+    outer: LimitLayer | None
     while_busy: Callable[[float], None] | None
     timed_out: bool
 

@@ -101,7 +101,7 @@ def translate_connection_errors(using: str) -> Iterator[None]:
     try:
         with translate_timeouts(using):
             yield
-    except (StoreUnavailable, OutcomeUnknown):
+    except StoreUnavailable, OutcomeUnknown:
         raise
     except DjangoError as error:
         if classify(error) is ErrorKind.READ_ONLY:

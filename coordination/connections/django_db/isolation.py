@@ -22,7 +22,7 @@ SHOW_DEFAULT = "SHOW default_transaction_isolation"
 # PostgreSQL treats READ UNCOMMITTED as READ COMMITTED.
 _READ_COMMITTED = ("read committed", "read uncommitted")
 
-_defaults: "WeakKeyDictionary[psycopg.Connection[Any], bool]" = WeakKeyDictionary()
+_defaults: WeakKeyDictionary[psycopg.Connection[Any], bool] = WeakKeyDictionary()
 
 
 def default_is_read_committed(raw: psycopg.Connection[Any]) -> bool | None:

@@ -7,7 +7,6 @@ transactions.
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import TypeVar
 
 from django.db import OperationalError
 
@@ -18,8 +17,6 @@ from coordination.connections.django_db.deadlines import atomic_with_deadline, t
 from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.errors import StatementError
 from coordination.exceptions import StoreUnavailable
-
-T = TypeVar("T")
 
 
 class SerializationFailure(StoreUnavailable, OperationalError):
@@ -65,7 +62,7 @@ def read_committed(using: str) -> AbstractContextManager[None]:
     )
 
 
-def retry_read_committed(write: Callable[[], T], *, using: str) -> T:
+def retry_read_committed[T](write: Callable[[], T], *, using: str) -> T:
     """Run `write`, and retry it at READ COMMITTED after a serialization failure.
 
     `write` must be a single statement or idempotent. Unlike `read_committed`, this costs no extra

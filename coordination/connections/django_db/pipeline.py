@@ -63,7 +63,7 @@ class StatementBatch:
 
     deadline: float
     """When the batch times out, in monotonic seconds."""
-    pipeline: "Pipeline | None" = None
+    pipeline: Pipeline | None = None
     is_done: bool = False
     error: Exception | None = None
     results: list[StatementResult] = field(default_factory=list)
@@ -381,7 +381,7 @@ def _events(pipeline: Pipeline) -> int:
     return select.POLLIN | (select.POLLOUT if pipeline.has_unsent_data else 0)
 
 
-def _expire(waiting: dict[int, StatementBatch], ready: Container[int], poll: "select.poll") -> None:
+def _expire(waiting: dict[int, StatementBatch], ready: Container[int], poll: select.poll) -> None:
     """Fail the overdue batches, except on `ready` sockets, which may have more of the reply."""
     now = clock.monotonic()
     for socket, batch in list(waiting.items()):

@@ -19,7 +19,7 @@ class StatementTimeout(psycopg.OperationalError):
 
 
 def poll_until(
-    poll: "select.poll", deadline: float, aliases: Collection[str] = ()
+    poll: select.poll, deadline: float, aliases: Collection[str] = ()
 ) -> list[tuple[int, int]]:
     """Return the ready sockets, or an empty list once the monotonic time `deadline` has passed.
 

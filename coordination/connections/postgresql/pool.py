@@ -128,7 +128,7 @@ class PostgreSQLPool:
         with closing(PostgreSQLConnection(self.alias, until, prepares=False)) as connection:
             return connection.run(*_encode(sql, params), until)
 
-    def begin(self, sql: str, params: Params) -> "PendingStatement | None":
+    def begin(self, sql: str, params: Params) -> PendingStatement | None:
         """Send one statement without waiting for its rows, and return a `PendingStatement`.
 
         Return None, and send nothing, if sending would block. That is the case unless the pool has

@@ -29,7 +29,7 @@ def is_transaction_pooler(alias: str) -> bool:
         until = clock.monotonic() + DEADLINE_S
         with closing(PostgreSQLConnection(alias, until, prepares=False)) as connection:
             return shares_its_session(connection, alias)
-    except (PostgreSQLConnectionLost, StatementError):
+    except PostgreSQLConnectionLost, StatementError:
         return False
 
 

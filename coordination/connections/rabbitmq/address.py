@@ -9,7 +9,7 @@ import re
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from coordination.kernel.urls import MALFORMED, is_well_formed, validate_host
@@ -36,8 +36,6 @@ _VERIFY_MODES = {
 }
 _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 _LOGIN_METHODS = {name: name.upper() for name in ("plain", "amqplain", "external")}
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,7 +155,7 @@ def _tls_options(query: dict[str, str]) -> dict[str, Any]:
     return options
 
 
-def _choice(query: dict[str, str], name: str, choices: Mapping[str, T], *, default: T) -> T:
+def _choice[T](query: dict[str, str], name: str, choices: Mapping[str, T], *, default: T) -> T:
     if name not in query:
         return default
     value = query.pop(name).lower()

@@ -12,7 +12,7 @@ import os
 import socket
 import ssl
 import struct
-from typing import Any, TypeVar
+from typing import Any
 
 import amqp
 
@@ -33,8 +33,6 @@ _PROPERTIES_AT, _NO_PROPERTIES = 12, b"\0\0"
 # Before 5.4, py-amqp reads a short integer as a string, and so runs past the end of the headers.
 _UNREADABLE = (ValueError, OverflowError, OSError, IndexError, struct.error, amqp.AMQPError)
 _CONNECTION_ERRORS = (OSError, amqp.AMQPError, ssl.SSLError, UnicodeError)
-
-T = TypeVar("T")
 
 
 class RabbitMQConnection:
@@ -95,7 +93,7 @@ class RabbitMQConnection:
         """Whether no call is running, and no channel expects a reply, confirm or delivery."""
         return not (self._running_calls or any(each.busy for each in self._channels.values()))
 
-    def in_use_by(self, steps: Steps[T]) -> Steps[T]:
+    def in_use_by[T](self, steps: Steps[T]) -> Steps[T]:
         """Run a call, which needs this connection even while it waits for another one's channel."""
         self._running_calls += 1
         try:
@@ -229,7 +227,7 @@ class RabbitMQConnection:
             while self._outgoing:
                 sent = self._socket.send(memoryview(self._outgoing)[:_READ_BYTES])
                 del self._outgoing[:sent]
-        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
             pass
         except _CONNECTION_ERRORS as error:
             raise _connection_lost(error) from error
@@ -243,7 +241,7 @@ class RabbitMQConnection:
                 if len(data) < _READ_BYTES and not isinstance(self._socket, ssl.SSLSocket):
                     return
             raise RabbitMQLost("the server closed the connection")
-        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
             pass
         except _CONNECTION_ERRORS as error:
             raise _connection_lost(error) from error

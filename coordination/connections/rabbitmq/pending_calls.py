@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import queue
 from collections.abc import Callable, Generator
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from coordination import runtime
 
@@ -46,7 +46,7 @@ class AmqpReply:
 Steps = Generator[AmqpReply, Any, T]
 
 
-class RabbitMQCall(Generic[T]):
+class RabbitMQCall[T]:
     """A sequence of AMQP requests that a caller has submitted to the I/O thread.
 
     It starts at most once, and never after the caller has stopped waiting.

@@ -23,7 +23,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from enum import Enum
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from coordination import runtime
 from coordination.connections.rabbitmq.address import address_of
@@ -70,8 +70,6 @@ DEADLINE_MS = 5_000
 TICK_S = 1.0
 EXIT_TIMEOUT_S = 0.5
 """How long an exiting process waits for submitted calls to be sent."""
-
-T = TypeVar("T")
 
 
 class ConnectionRole(Enum):
@@ -133,7 +131,7 @@ class RabbitMQStore:
         self._timers: dict[object, tuple[float, Callable[[], None]]] = {}
         self._closing = False
 
-    def run(
+    def run[T](
         self,
         steps: Callable[[RabbitMQConnection], Steps[T]],
         *,

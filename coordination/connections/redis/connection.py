@@ -190,7 +190,7 @@ class RedisConnection:
             _wait_ready(self._writable(), until)  # gevent's TLS socket returns 0 when it is full
         except ssl.SSLWantReadError:
             _wait_ready(self._poll, until)
-        except (BlockingIOError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantWriteError:
             _wait_ready(self._writable(), until)
         return 0
 
@@ -206,7 +206,7 @@ class RedisConnection:
         while True:
             try:
                 return self._socket.recv(_READ_BYTES)
-            except (BlockingIOError, ssl.SSLWantReadError):
+            except BlockingIOError, ssl.SSLWantReadError:
                 _wait_ready(self._poll, until)
             except ssl.SSLWantWriteError:
                 _wait_ready(self._writable(), until)

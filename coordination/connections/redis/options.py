@@ -5,6 +5,8 @@ used, because they keep the socket private, and older ones skip the check of the
 keepalives and lack some TLS options.
 """
 
+from __future__ import annotations
+
 import pkgutil
 import socket
 import ssl
@@ -68,7 +70,7 @@ class ConnectionOptions:
     database: int
     username: str
     password: str
-    credential_provider: "CredentialProvider | None"
+    credential_provider: CredentialProvider | None
     client_name: str
     max_connections: int | None
 
@@ -189,7 +191,7 @@ def parse_url(location: str) -> dict[str, Any]:
         convert, rule = _TYPES.get(name, (str, "text"))
         try:
             options[name] = convert(text)
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             raise ValueError(f"The option {name!r} must be {rule}.") from None
     quoted = {"username": parts.username, "password": parts.password}
     if parts.scheme == "unix":
@@ -244,7 +246,7 @@ def _verify_mode(value: str) -> ssl.VerifyMode:
     return mode
 
 
-def _credential_provider(value: object) -> "CredentialProvider | None":
+def _credential_provider(value: object) -> CredentialProvider | None:
     """Convert the `credential_provider` option to a CredentialProvider, or None if it is unset.
 
     The option may be an instance, as in redis-py, or the dotted path of a class, as in Celery.

@@ -61,7 +61,7 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
         """The server's host name or IP address."""
         return self._options.address[0]
 
-    def for_server(self, host: str, port: int) -> "RedisPool":
+    def for_server(self, host: str, port: int) -> RedisPool:
         """Return a pool for another server, with the same credentials and options."""
         location = moved_to(self.location, host, port)
         return RedisPool(

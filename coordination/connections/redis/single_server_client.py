@@ -36,7 +36,7 @@ class RedisServer:
         """The host name or IP address that this process connects to."""
         return self.pool.host
 
-    def sibling(self, host: str, port: int) -> "RedisServer":
+    def sibling(self, host: str, port: int) -> RedisServer:
         """Return a client for another server of this store, with the same credentials and
         options.
         """

@@ -42,7 +42,7 @@ class SlotMap:
     replicas: tuple[NodeAddress, ...]
 
     @classmethod
-    def read(cls, reply: Sequence[Any], *, default_host: str) -> "SlotMap":
+    def read(cls, reply: Sequence[Any], *, default_host: str) -> SlotMap:
         """Parse `CLUSTER SLOTS`, using `default_host` for a server that has no host name."""
         owners: list[NodeAddress | None] = [None] * SLOTS
         primaries: dict[NodeAddress, None] = {}

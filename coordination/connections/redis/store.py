@@ -234,7 +234,7 @@ class RedisStore:
         timeout_ms = self.deadline_ms if deadline_ms is None else deadline_ms
         return self.call(*command, deadline_ms=block_ms + timeout_ms)
 
-    def script(self, source: str) -> "Script":
+    def script(self, source: str) -> Script:
         """Return a callable for a Lua script. The source is sent only if the server lacks it."""
         return Script(self, source)
 
@@ -379,7 +379,7 @@ class Script:
 
     def begin(
         self, keys: Sequence[Argument], arguments: Sequence[Argument] = (), *, deadline_ms: int
-    ) -> "PendingScript":
+    ) -> PendingScript:
         """Send the script without waiting for its reply.
 
         Raises StoreUnavailable if it was not sent. A server that lacks the script (see `load`)

@@ -195,7 +195,7 @@ def _path(database_path: Path, name: str) -> Path:
     return database_path.with_name(f"{database_path.name}-bell-{name}")
 
 
-_pipes: "weakref.WeakSet[WakeupPipe]" = weakref.WeakSet()
+_pipes: weakref.WeakSet[WakeupPipe] = weakref.WeakSet()
 
 
 def _delete_all() -> None:

@@ -275,7 +275,7 @@ class ZooKeeperStore:
         root = "/…" if "@" in self.root else self.root  # it may be the rest of a password
         return f"<ZooKeeperStore {self.alias} at {self.address}{root}>"
 
-    def _connected_client(self, until: float, *, may_connect: bool) -> "_SessionClient":
+    def _connected_client(self, until: float, *, may_connect: bool) -> _SessionClient:
         """Return a connected client. Raises StoreUnavailable if connecting times out."""
         runtime.check_fork()
         with self._mutex:
@@ -575,7 +575,7 @@ _SESSION_STATES = {
     KazooState.LOST: SessionState.LOST,
 }
 
-_stores: "weakref.WeakSet[ZooKeeperStore]" = weakref.WeakSet()
+_stores: weakref.WeakSet[ZooKeeperStore] = weakref.WeakSet()
 
 
 def _close_all() -> None:

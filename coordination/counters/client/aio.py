@@ -1,7 +1,6 @@
 """Async support for counters: each call runs in a thread, within its store's deadline."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from coordination.connections.thread_pools import (
     StoreThreadPools,
@@ -9,12 +8,10 @@ from coordination.connections.thread_pools import (
     run_in_orm_thread,
 )
 
-T = TypeVar("T")
-
 _threads = StoreThreadPools("counters", max_workers=16)
 
 
-async def in_thread(call: Callable[[], T], *, store: StoreWithDeadline) -> T:
+async def in_thread[T](call: Callable[[], T], *, store: StoreWithDeadline) -> T:
     """Run the blocking `call()` in a thread. Raises the errors of `StoreThreadPools.run`.
 
     If the store uses Django's connections, the call runs in the same thread as the ORM's async

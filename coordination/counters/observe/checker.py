@@ -155,7 +155,7 @@ def check_event(
     state.version, state.era = event.version, era
     try:
         violations = list(_check(state, event, counts, duplicate))
-    except (KeyError, TypeError, ValueError, OverflowError):
+    except KeyError, TypeError, ValueError, OverflowError:
         counts.unreadable += 1
         state.known = False
         state.is_deleted = False

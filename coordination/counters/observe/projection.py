@@ -205,7 +205,7 @@ def apply(record: CounterRecordState, event: StoreEvent) -> None:
             _resynced(record, event.data)
         elif skipped:
             record.gap = True
-    except (KeyError, TypeError, ValueError, OverflowError):
+    except KeyError, TypeError, ValueError, OverflowError:
         record.gap = True
 
 

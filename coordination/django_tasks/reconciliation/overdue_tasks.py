@@ -115,6 +115,6 @@ class OverdueTasks:
 def _has_no_attempt_left(row: TaskRow) -> bool:
     try:
         policy = policy_of(task_of(row.call))  # the row may show the queue's limit
-    except (InvalidTask, InvalidArgument):
+    except InvalidTask, InvalidArgument:
         return False
     return not row.is_prefetched and policy.is_last(attempts_of(row.receipt))

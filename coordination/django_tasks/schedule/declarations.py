@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta, tzinfo
-from typing import TYPE_CHECKING, Any, Final, Never, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Never
 
 from django.conf import settings
 
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from coordination.django_tasks.framework import Task
     from coordination.django_tasks.schedule.timetables import Timetable
 
-T = TypeVar("T", bound="Task[..., Any]")
 
 KEY_CHARS_MAX: Final = 255
 _NAME: Final = re.compile(r"[^\s:]+")
@@ -49,7 +48,7 @@ class PeriodicTask:
 _declared: Final[dict[str, PeriodicTask]] = {}
 
 
-def periodic(
+def periodic[T: Task[..., Any]](
     cron: str | None = None,
     *,
     every: float | timedelta | None = None,

@@ -129,7 +129,7 @@ def _invalid_cron(cron: object, problem: str) -> InvalidArgument:
 def _parse_zone(timezone: object) -> ZoneInfo:
     try:
         return ZoneInfo(str(timezone))
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise InvalidArgument(
             f"timezone={short_repr(timezone)} is not in the time zone database. Use a name such "
             'as "Europe/Berlin".'

@@ -104,7 +104,7 @@ def _snapshot(row: Any, using: str) -> Snapshot:
     return last_read_state.of(row).snapshot if row._comes_from(using) else {}
 
 
-def _compared(row: models.Model, fields: Fields) -> Iterable["models.Field[Any, Any]"]:
+def _compared(row: models.Model, fields: Fields) -> Iterable[models.Field[Any, Any]]:
     """Yield the fields to check for lost updates.
 
     Skips the primary key, generated and `auto_now` fields, the token and version columns, and
@@ -118,7 +118,7 @@ def _compared(row: models.Model, fields: Fields) -> Iterable["models.Field[Any, 
             yield field
 
 
-def _builds_on_column(row: models.Model, field: "models.Field[Any, Any]") -> bool:
+def _builds_on_column(row: models.Model, field: models.Field[Any, Any]) -> bool:
     value: Any = row.__dict__.get(field.attname)
     if not hasattr(value, "resolve_expression"):
         return False

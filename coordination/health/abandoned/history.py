@@ -66,7 +66,7 @@ class LayoutHistory:
         """Return whether a deploy is about to replace a process that has other settings."""
         return started_ms < self.changed_ms and abs(now_ms - self.changed_ms) < DEPLOY_MS
 
-    def changed_to(self, layout: StoreLayout, now_ms: int) -> "LayoutHistory":
+    def changed_to(self, layout: StoreLayout, now_ms: int) -> LayoutHistory:
         """Return the history with `layout` as the current one."""
         former: list[FormerLayout] = []
         is_revert = False

@@ -5,14 +5,12 @@
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, fields
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from coordination import conf
 from coordination.health.abandoned import statements
 from coordination.health.abandoned.history import AbandonedData, FormerLayout, LayoutHistory
 from coordination.health.abandoned.layouts import StoreLayout, StoreLocation
-
-T = TypeVar("T", AbandonedData, FormerLayout, LayoutHistory, StoreLayout, StoreLocation)
 
 # After a restore into a migrated database, the oldest row is the one that describes the data.
 _ROW: Final = f"(SELECT min(name) FROM concord_cursor WHERE {statements.NAME_PREFIX} = %s)"
@@ -64,7 +62,9 @@ def _layout(data: Mapping[str, Any]) -> StoreLayout:
     return _build(StoreLayout, data, stores=stores)
 
 
-def _build(cls: type[T], data: Mapping[str, Any], **parsed: Any) -> T:
+def _build[T: (AbandonedData, FormerLayout, LayoutHistory, StoreLayout, StoreLocation)](
+    cls: type[T], data: Mapping[str, Any], **parsed: Any
+) -> T:
     """Create a dataclass, ignoring the fields that a newer release has added."""
     known = {field.name: data[field.name] for field in fields(cls) if field.name in data}
     return cls(**(known | parsed))

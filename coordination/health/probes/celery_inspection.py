@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from django.db import connections
 
@@ -22,8 +22,6 @@ from coordination.health.rules import celery_problems
 from coordination.runtime import clock
 from coordination.supervisor.roles import CHECK_IDS, Role
 
-T = TypeVar("T")
-
 _AWAITING: Final = {
     CeleryState.LOST: Cause.CELERY_TASKS_LOST,
     CeleryState.HELD: Cause.CELERY_TASKS_HELD,
@@ -39,7 +37,7 @@ class _DatabaseLooks:
         self._looks = started.found
         self.errors = started.errors
 
-    def ask(self, query: Callable[[OutboxSymptoms], T], only: str | None = None) -> dict[str, T]:
+    def ask[T](self, query: Callable[[OutboxSymptoms], T], only: str | None = None) -> dict[str, T]:
         """Return the result of each database that answers."""
         aliases = [using for using in self._looks if using not in self.errors]
         aliases = [using for using in aliases if only in (None, using)]
@@ -47,7 +45,7 @@ class _DatabaseLooks:
         self.errors |= results.errors
         return results.found
 
-    def gather(self, query: Callable[[OutboxSymptoms], Sequence[T]]) -> list[T]:
+    def gather[T](self, query: Callable[[OutboxSymptoms], Sequence[T]]) -> list[T]:
         """Return the items of all databases in one list."""
         return [item for items in self.ask(query).values() for item in items]
 

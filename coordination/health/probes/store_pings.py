@@ -1,5 +1,7 @@
 """Tests that a Redis, ZooKeeper or RabbitMQ server accepts writes, without changing any data."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
@@ -78,13 +80,13 @@ def connect_to_cache(alias: str) -> None:
     _store_of_cache(alias).try_connecting(deadline_ms=CONNECT_MS)
 
 
-def _store_of_cache(alias: str) -> "RedisStore":
+def _store_of_cache(alias: str) -> RedisStore:
     from coordination.caches.operations import get_cache
 
     return get_cache(alias).tiers.values.store
 
 
-def _try_redis_write(store: "RedisStore") -> None:
+def _try_redis_write(store: RedisStore) -> None:
     primaries = len(store.call_all("PING", deadline_ms=DEADLINE_MS))
     count = 0 if primaries == 1 else primaries * _PROBES_PER_PRIMARY
     writes = [("SET", f"{PROBE_KEY}:{index}", "", "XX") for index in range(count)]
@@ -121,7 +123,7 @@ def _ping_rabbitmq(alias: str) -> None:
     from coordination.queues.stores.rabbitmq.topology import QUEUES
 
     # RabbitMQ tells only publishers of an alarm. No queue has the empty name.
-    def publish_to_no_queue(connection: "RabbitMQConnection") -> "Steps[None]":
+    def publish_to_no_queue(connection: RabbitMQConnection) -> Steps[None]:
         channel = yield from connection.channel()
         try:
             yield channel.confirm()

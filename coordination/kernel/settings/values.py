@@ -29,6 +29,8 @@ class StoreSettings:
     cache: str = ""
     """The alias in CACHES from which a ``redis`` store takes its server and credentials."""
     options: Mapping[str, object] = field(default_factory=lambda: MappingProxyType({}))
+    is_memory_enough: bool = False
+    """Whether a ``redis`` store may hold messages, counters and values that Redis can forget."""
 
     @property
     def prefix(self) -> str:

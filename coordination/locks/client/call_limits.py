@@ -11,7 +11,7 @@ import asyncio
 import math
 import threading
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from coordination import runtime
@@ -20,8 +20,6 @@ from coordination.locks.client.thread_pool import in_thread
 from coordination.locks.stores.protocol import LockStore
 from coordination.runtime import clock
 from coordination.runtime.semaphore import SignalSafeSemaphore
-
-T = TypeVar("T")
 
 POLLS_MAX = 6
 """How many queued requests may poll a store or leave their queues at once."""
@@ -45,7 +43,7 @@ class CallLimit:
         """The semaphore of each event loop that is calling the store."""
         self._answered_at = 0.0
 
-    def run(self, call: Callable[[int], T], *, deadline_ms: int, until: float = math.inf) -> T:
+    def run[T](self, call: Callable[[int], T], *, deadline_ms: int, until: float = math.inf) -> T:
         """Wait for a free slot under the concurrency limit, then return `call(remaining_ms)`.
 
         `deadline_ms` is the timeout for the wait and `call` together. Raises StoreUnavailable if it
@@ -70,7 +68,7 @@ class CallLimit:
         finally:
             turns.release()
 
-    async def arun(
+    async def arun[T](
         self,
         call: Callable[[int], T],
         *,

@@ -19,7 +19,7 @@ from coordination import runtime
 from coordination.runtime.attempt_identity import current_attempt
 from coordination.runtime.process_identity import identity
 
-_asyncio_tasks: "WeakKeyDictionary[asyncio.Task[Any], str]" = WeakKeyDictionary()
+_asyncio_tasks: WeakKeyDictionary[asyncio.Task[Any], str] = WeakKeyDictionary()
 _task_numbers = count(1)
 _process = secrets.token_hex(4)
 

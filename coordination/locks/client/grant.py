@@ -53,10 +53,10 @@ lock. The reply to that confirmation may still be pending at the release.
 class GrantRenewer(Protocol):
     """The part of `LeaseRenewer` that a grant uses."""
 
-    def start_renewing(self, grant: "Grant") -> None:
+    def start_renewing(self, grant: Grant) -> None:
         """Start renewing the grant."""
 
-    def stop_renewing(self, grant: "Grant") -> None:
+    def stop_renewing(self, grant: Grant) -> None:
         """Stop renewing the grant."""
 
 
@@ -64,7 +64,7 @@ class GrantRenewer(Protocol):
 class GrantUse:
     """What uses a grant in this process. `holds` and `reentrancy` maintain it."""
 
-    hold: "weakref.ref[Any] | None" = None
+    hold: weakref.ref[Any] | None = None
     """The `Hold`, which lives only for as long as a statement or a transaction refers to it."""
     entries: frozenset[object] = frozenset()
     """For a reentrant lock, the acquisitions that share the grant and are not yet released."""
@@ -112,7 +112,7 @@ class Grant:
                 self.mark_lost(reason)
 
     @property
-    def stored(self) -> "Grant":
+    def stored(self) -> Grant:
         """The grant that the store knows, which a nested acquisition shares."""
         return self
 
@@ -415,8 +415,8 @@ def _hold_deadline(max_hold_ms: int | None, *, since: float) -> float:
     return math.inf if max_hold_ms is None else since + max_hold_ms / 1000
 
 
-_grants: "weakref.WeakSet[Grant]" = weakref.WeakSet()
-_session_losses: "weakref.WeakKeyDictionary[LockStore, tuple[float, str]]" = (
+_grants: weakref.WeakSet[Grant] = weakref.WeakSet()
+_session_losses: weakref.WeakKeyDictionary[LockStore, tuple[float, str]] = (
     weakref.WeakKeyDictionary()
 )
 """For each store, when (monotonic time) and why this process last lost its session there.
@@ -453,7 +453,7 @@ def unreleased_tokens() -> frozenset[int]:
     return frozenset(each.token for each in _all_grants() if not each.released)
 
 
-def _all_grants() -> "list[Grant]":
+def _all_grants() -> list[Grant]:
     while True:
         try:
             return list(_grants)

@@ -223,7 +223,7 @@ def _handle_error(
         return retry_ms
     try:
         retry_ms = outage.tolerate(error).retry_after_ms
-    except (StoreUnavailable, OutcomeUnknown):
+    except StoreUnavailable, OutcomeUnknown:
         outage.end()
         for waiter in waiters:
             waiter.error = copy(error)  # each thread adds its own traceback

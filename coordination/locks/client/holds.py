@@ -57,7 +57,7 @@ class Hold:
         self.replace_grant(grant)
 
     @staticmethod
-    def of(grant: Grant) -> "Hold":
+    def of(grant: Grant) -> Hold:
         """Return the grant's hold, which lives for as long as a user refers to it."""
         hold: Hold | None = None if grant.use.hold is None else grant.use.hold()
         return hold or Hold(grant.stored)
@@ -82,7 +82,7 @@ class Hold:
         """Return whether the code that has acquired the lock still uses it."""
         return STATEMENT in self._users
 
-    def attach(self, connection: Any, *, is_enforced: bool) -> "LockGuard | None":
+    def attach(self, connection: Any, *, is_enforced: bool) -> LockGuard | None:
         """Keep the lock for the connection's transaction. Return None if that is too late."""
         if self.has_ended or not self.is_wanted:
             return None
@@ -235,14 +235,14 @@ class _ThreadGuards:
         self._local.by_lock = by_lock
 
     @property
-    def by_lock(self) -> "weakref.WeakValueDictionary[object, weakref.WeakSet[LockGuard]]":
+    def by_lock(self) -> weakref.WeakValueDictionary[object, weakref.WeakSet[LockGuard]]:
         try:
             return self._local.by_lock  # type: ignore[no-any-return]
         except AttributeError:
             self._local.by_lock = weakref.WeakValueDictionary()  # each guard keeps its set alive
             return self.by_lock
 
-    def of(self, store: LockStore, resource: Resource) -> "weakref.WeakSet[LockGuard]":
+    def of(self, store: LockStore, resource: Resource) -> weakref.WeakSet[LockGuard]:
         return self.by_lock.setdefault((store, resource), weakref.WeakSet())
 
 

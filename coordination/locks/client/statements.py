@@ -6,7 +6,7 @@ that enters the object gets a copy of it, so that one object can serve a whole p
 
 from collections.abc import Sequence
 from types import TracebackType
-from typing import Generic, NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self
 
 from coordination.connections.django_db import guard_scopes
 from coordination.exceptions import InvalidArgument, LockLost
@@ -15,7 +15,6 @@ from coordination.locks.client.grant import Grant
 from coordination.locks.client.holds import Hold
 from coordination.locks.client.scopes import LockScope
 
-G = TypeVar("G")
 """What `as` gives."""
 
 
@@ -26,7 +25,7 @@ class OpenStatement(NamedTuple):
     holds: Sequence[Hold]
 
 
-class WithStatements(Generic[G]):
+class WithStatements[G]:
     """Base class of the objects that a `with` statement acquires and releases."""
 
     def __init__(self, *, guard_commits: bool) -> None:

@@ -31,7 +31,7 @@ class Turns:
     """The task that has acquired each grant last."""
 
     @staticmethod
-    def of(store: LockStore, resource: Resource) -> "Turns":
+    def of(store: LockStore, resource: Resource) -> Turns:
         """Return the turns of the transaction around this coroutine."""
         transaction = guard_scopes.enclosing_transaction()
         shared = {} if transaction is None else transaction.shared

@@ -43,8 +43,8 @@ def enqueue(
     options: LockOptions,
     context: str,
     form: ContinuationForm,
-    signature: "Signature[Any]",
-    on_timeout: "Signature[Any] | None",
+    signature: Signature[Any],
+    on_timeout: Signature[Any] | None,
 ) -> Continuation:
     """Queue a Celery task to run once it is granted the lock, and return its `Continuation` row.
 
@@ -93,7 +93,7 @@ def enqueue(
 
 
 def _require_routable(
-    form: ContinuationForm, signature: "Signature[Any]", on_timeout: "Signature[Any] | None"
+    form: ContinuationForm, signature: Signature[Any], on_timeout: Signature[Any] | None
 ) -> None:
     """Check that the Celery tasks to be sent after the wait for the lock have a queue to go to.
 
@@ -144,5 +144,5 @@ def _check_same_arguments(
             )
 
 
-def _to_json(signature: "Signature[Any]") -> Any:
+def _to_json(signature: Signature[Any]) -> Any:
     return json.loads(json.dumps(typed_values.wrap(dict(signature))))

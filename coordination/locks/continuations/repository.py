@@ -40,7 +40,7 @@ SELECT least(
 """Selects the time from which `unsent` or `possibly_dead` returns a row."""
 
 
-def all_rows() -> "models.QuerySet[Continuation]":
+def all_rows() -> models.QuerySet[Continuation]:
     """Return a queryset of all continuations (Celery tasks that wait or waited for a lock).
 
     The rows are in the transaction coordinator's database.
@@ -169,9 +169,9 @@ def prune() -> int:
     return retry_read_committed(old.delete, using=old.db)[0]
 
 
-def _unchanged(row: Continuation) -> "models.QuerySet[Continuation]":
+def _unchanged(row: Continuation) -> models.QuerySet[Continuation]:
     return all_rows().filter(id=row.id, state=row.state, attempt=row.attempt)
 
 
-def _update(queryset: "models.QuerySet[Continuation]", **changes: Any) -> int:
+def _update(queryset: models.QuerySet[Continuation], **changes: Any) -> int:
     return retry_read_committed(lambda: queryset.update(**changes), using=queryset.db)

@@ -191,7 +191,7 @@ def _record_result(row: Continuation, state: ContinuationState, **changes: Any) 
             return
 
 
-def _call(signature: "Signature[Any]", row: Continuation, grant: Grant) -> None:
+def _call(signature: Signature[Any], row: Continuation, grant: Grant) -> None:
     task: Any = current_app.tasks[str(signature.task)]
     args, kwargs = list(signature.args or ()), dict(signature.kwargs or {})
     task.push_request(

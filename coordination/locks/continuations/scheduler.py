@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from django.db import connections
 from django.db.models import F
@@ -55,8 +55,6 @@ START_TIMEOUT_S = 60.0
 HOUSEKEEPING_S = 5.0
 PRUNE_S = 3_600.0
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Work = Callable[[], Coroutine[Any, Any, None]]
 
 
@@ -251,7 +249,7 @@ async def _log_errors(what: str, work: Work) -> None:
         logger.exception("Could not process %s; will retry.", what)
 
 
-async def _in_database(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def _in_database[**P, T](call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run `call` in the scheduler's database thread, so that it does not block the event loop.
 
     That thread is the only one of the scheduler that uses a database connection.

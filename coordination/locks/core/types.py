@@ -191,7 +191,7 @@ class AcquiredLease(NamedTuple):
 
     The lease is counted from this time, so the holder never overestimates the time it has left.
     """
-    confirmation: "PendingConfirmation | None" = None
+    confirmation: PendingConfirmation | None = None
     """The call, still awaiting its reply, by which this waiter accepts the lock.
 
     A store passes a released lock straight to the next waiter, which must confirm that it takes the

@@ -190,7 +190,7 @@ def check_event(state: LockAuditState, event: StoreEvent, counts: LockAuditCount
     try:
         violations = _confirmed_overlaps(state, event) if state.suspected else []
         violations += _RULES.get(event.kind, _ignore)(state, event, counts)
-    except (KeyError, TypeError, ValueError, OverflowError):
+    except KeyError, TypeError, ValueError, OverflowError:
         counts.unreadable += 1
         state.known = False
         return []

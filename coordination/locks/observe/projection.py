@@ -94,7 +94,7 @@ def apply(record: LockRecordState, event: StoreEvent, grants: GrantChanges) -> N
         record.changed_us = event.at_us
     try:
         _HANDLERS.get(event.kind, _ignore)(record, event, grants)
-    except (AttributeError, KeyError, TypeError, ValueError, OverflowError):
+    except AttributeError, KeyError, TypeError, ValueError, OverflowError:
         record.gap = True
 
 

@@ -1,5 +1,7 @@
 """Run the Django tasks (`TASKS`) that a QueueBackend enqueued, until stopped."""
 
+from __future__ import annotations
+
 import sys
 from argparse import ArgumentParser
 from collections.abc import Mapping
@@ -70,7 +72,7 @@ def handle(options: Mapping[str, Any]) -> None:
     run_worker(backend, queues, interrupt_after_s=options["interrupt_after"])
 
 
-def _load_backend(alias: str) -> "QueueBackend":
+def _load_backend(alias: str) -> QueueBackend:
     try:
         from coordination.django_tasks.backend import QueueBackend
         from coordination.django_tasks.framework import task_backends

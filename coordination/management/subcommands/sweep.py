@@ -1,5 +1,7 @@
 """Recover interrupted transactions, relay outboxes, enqueue periodic tasks and clean up."""
 
+from __future__ import annotations
+
 import logging
 import threading
 from argparse import ArgumentParser
@@ -136,7 +138,7 @@ def _task_group_jobs() -> list[DatabaseJob]:
     return [group_sweeper.job()]
 
 
-def _task_jobs(pollers: Mapping[str, Poller | None]) -> "list[TaskReconciler | TaskScheduler]":
+def _task_jobs(pollers: Mapping[str, Poller | None]) -> list[TaskReconciler | TaskScheduler]:
     """Return the jobs for Django's tasks. A mistake in those must not stop the other loops."""
     if not task_queues():
         return []
@@ -154,7 +156,7 @@ def _task_jobs(pollers: Mapping[str, Poller | None]) -> "list[TaskReconciler | T
         for backend in backends.usable:
             jobs.append(TaskReconciler(backend, pollers.get(backend.database)))
             jobs.append(TaskScheduler(backend))
-    except (CoordinationError, ImproperlyConfigured):
+    except CoordinationError, ImproperlyConfigured:
         logger.exception("The sweeper cannot use the TASKS setting.")
     return jobs
 

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from operator import attrgetter
-from typing import Any, ClassVar, Generic
+from typing import Any, ClassVar
 
 from coordination import failpoints
 from coordination.connections.django_db import database
@@ -29,10 +29,10 @@ from coordination.observing.event_import.repository import UNIMPORTED_MAX, Impor
 from coordination.observing.event_import.resync import GapHandler
 from coordination.observing.event_import.streams import (
     EventSource,
-    EventT,
     ShardBatch,
     StreamCursor,
     StreamPage,
+    TimestampedEvent,
     advance_cursor,
     has_gone_back,
 )
@@ -54,7 +54,7 @@ _CHECKED_VERSIONS = "SELECT key, version FROM {table} WHERE key = ANY(%s::text[]
 
 
 @dataclass(slots=True)
-class _ImportedStore(Generic[EventT]):
+class _ImportedStore[EventT: TimestampedEvent]:
     """The importer's state for one store: its event source, cursors, retry backoff and backlog."""
 
     source: EventSource[EventT]
@@ -66,7 +66,7 @@ class _ImportedStore(Generic[EventT]):
     """The cursors of the last step, if it found nothing to import or repair."""
 
 
-class EventImporter(ABC, Generic[EventT]):
+class EventImporter[EventT: TimestampedEvent](ABC):
     """Imports the events of one object type, such as locks, from the stores.
 
     A subclass converts the stores' events to `StoreEvent`s.

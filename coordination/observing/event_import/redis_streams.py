@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from coordination.exceptions import NotSupportedByStore
 from coordination.observing.event_import.streams import StreamEntry, StreamPage, TimestampedEvent
@@ -16,7 +16,6 @@ from coordination.observing.event_import.streams import StreamEntry, StreamPage,
 if TYPE_CHECKING:
     from coordination.connections.redis.store import RedisStore
 
-EventT = TypeVar("EventT", bound=TimestampedEvent)
 
 TRIMMED_FIELD: Final = "trimmed"
 """The field of `readers_key` that has the oldest id which trim.lua left in the stream."""
@@ -35,7 +34,7 @@ def readers_key(stream: str) -> str:
     return f"concord:readers:{stream[stream.index('{') : stream.index('}') + 1]}"
 
 
-def read_streams(
+def read_streams[EventT: TimestampedEvent](
     store: RedisStore,
     streams: Mapping[int, tuple[str, str]],
     parse_entry: Callable[[bytes, bytes], StreamEntry[EventT]],

@@ -10,7 +10,7 @@ import logging
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from coordination.kernel.events import StoreEvent
 from coordination.observing.event_import.streams import ShardBatch, StreamCursor
@@ -21,9 +21,6 @@ SNAPSHOTS_MAX = 200
 """The maximum number of objects whose current state is read from the store in one import batch, to
 repair the read models.
 """
-
-NameT = TypeVar("NameT", bound=Hashable)
-SnapshotT = TypeVar("SnapshotT")
 
 
 class GapHandler:
@@ -71,7 +68,7 @@ class GapHandler:
         """
 
 
-class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
+class SnapshotResync[NameT: Hashable, SnapshotT](GapHandler, ABC):
     """Repairs the read models after a store has lost events.
 
     For every object in the affected stream shard, it reads the current state from the store (a

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 from zlib import crc32
 
 
@@ -24,12 +24,11 @@ class TimestampedEvent(Protocol):
 
 EventT = TypeVar("EventT", bound=TimestampedEvent)
 
-# No slots: Python 3.11 cannot instantiate a frozen generic dataclass with slots through an alias.
 # The classes with one instance per event are not frozen, because that is slower to build.
 
 
 @dataclass
-class StreamEntry(Generic[EventT]):
+class StreamEntry[EventT: TimestampedEvent]:
     """One event as read from a store's event stream, with its position in that stream."""
 
     position: int
@@ -45,7 +44,7 @@ class StreamEntry(Generic[EventT]):
 
 
 @dataclass(frozen=True, kw_only=True)
-class StreamPage(Generic[EventT]):
+class StreamPage[EventT: TimestampedEvent]:
     """Consecutive entries read from one shard of a store's event stream.
 
     The first entry is the one at the requested position, unless the store no longer has it.
@@ -111,7 +110,7 @@ class StreamCursor:
 
 
 @dataclass
-class ImportedEvent(Generic[EventT]):
+class ImportedEvent[EventT: TimestampedEvent]:
     """An event to import, with its position in the store's stream and the stream's generation.
 
     The generation is a counter that increases each time the store loses events.
@@ -123,7 +122,7 @@ class ImportedEvent(Generic[EventT]):
 
 
 @dataclass(frozen=True)
-class ShardBatch(Generic[EventT]):
+class ShardBatch[EventT: TimestampedEvent]:
     """The new events that the importer has read from one shard of a store."""
 
     alias: str
@@ -165,7 +164,7 @@ def entry_checksum(entry: bytes) -> str:
     return f"{crc32(entry):08x}"
 
 
-def page_from_rows(
+def page_from_rows[EventT: TimestampedEvent](
     rows: Sequence[Any], event: Callable[[Any], EventT | None], *, first: int | None, limit: int
 ) -> StreamPage[EventT]:
     """Build a page of events from the rows of an event table.
@@ -186,7 +185,7 @@ def page_from_rows(
     return StreamPage(entries=entries, untrimmed=first in (None, 1), has_more=len(rows) > limit)
 
 
-def advance_cursor(
+def advance_cursor[EventT: TimestampedEvent](
     cursor: StreamCursor, page: StreamPage[EventT]
 ) -> tuple[StreamCursor, list[ImportedEvent[EventT]]]:
     """Return the cursor advanced past `page`, and the page's events that are not yet imported."""

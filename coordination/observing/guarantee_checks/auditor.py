@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, ClassVar, Generic
+from typing import Any, ClassVar
 
 from coordination import failpoints
 from coordination.connections.django_db import database
@@ -28,7 +28,7 @@ from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_curs
 from coordination.observing.dropped_events import count_dropped
 from coordination.observing.event_import.repository import UNIMPORTED_MAX
 from coordination.observing.guarantee_checks.audit_pass import AuditPass
-from coordination.observing.guarantee_checks.checker_state import StateT
+from coordination.observing.guarantee_checks.checker_state import CheckerState
 from coordination.observing.guarantee_checks.comparisons import Comparison
 from coordination.observing.guarantee_checks.queries import (
     CREATE_CURSOR,
@@ -102,7 +102,7 @@ class AuditSpec:
 
 
 @dataclass(slots=True, kw_only=True)
-class PassResult(Generic[StateT]):
+class PassResult[StateT: CheckerState]:
     """The results of one audit pass, which are saved in one transaction."""
 
     states: dict[str, StateT]
@@ -120,7 +120,7 @@ class PassResult(Generic[StateT]):
     """
 
 
-class HistoryAuditor(ABC, Generic[StateT]):
+class HistoryAuditor[StateT: CheckerState](ABC):
     """Base class of the auditors that check recorded events for violations of a guarantee.
 
     A subclass handles one object type, such as locks, and implements `check`.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping
-from typing import Any, Generic, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementResult
@@ -47,10 +47,7 @@ class CheckerState(Protocol):
         """Rebuild the state from the result of `as_json`."""
 
 
-StateT = TypeVar("StateT", bound=CheckerState)
-
-
-class CheckerStateTable(Generic[StateT]):
+class CheckerStateTable[StateT: CheckerState]:
     """Stores one checker state per object, in a table with columns `key`, `version` and `state`.
 
     Methods raise the errors of `database.run`.

@@ -14,14 +14,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from coordination.connections.django_db import database
 from coordination.exceptions import CoordinationError
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.violations import Finding
 from coordination.observing.guarantee_checks.audit_pass import AuditPass
-from coordination.observing.guarantee_checks.checker_state import CheckerStateTable, StateT
+from coordination.observing.guarantee_checks.checker_state import CheckerState, CheckerStateTable
 from coordination.observing.guarantee_checks.comparisons import (
     BATCH_WITHIN_S,
     RECENT_S,
@@ -50,11 +50,9 @@ CATCH_UPS: Final = 2
 An importer dates its progress after it has read, so the first time may rest on an earlier read.
 """
 
-DifferenceT = TypeVar("DifferenceT")
-
 
 @dataclass(slots=True)
-class _Suspicion(Generic[DifferenceT]):
+class _Suspicion[DifferenceT]:
     difference: DifferenceT
     found_at: datetime
     intact_s: float | None
@@ -62,7 +60,7 @@ class _Suspicion(Generic[DifferenceT]):
     catch_ups: int = 0
 
 
-class StoreComparer(ABC, Generic[StateT, DifferenceT]):
+class StoreComparer[StateT: CheckerState, DifferenceT](ABC):
     """Rotates through the objects of the stores `aliases`, within a time budget."""
 
     state_table: CheckerStateTable[StateT]
@@ -292,7 +290,9 @@ def alias_of(key: str) -> str:
     return key.partition(" ")[0]
 
 
-def _is_final(key: str, suspicion: _Suspicion[DifferenceT], audit_pass: AuditPass) -> bool:
+def _is_final[DifferenceT](
+    key: str, suspicion: _Suspicion[DifferenceT], audit_pass: AuditPass
+) -> bool:
     if suspicion.catch_up_with is None:
         suspicion.catch_up_with = audit_pass.now
     elif audit_pass.has_checked(alias_of(key), before=suspicion.catch_up_with):

@@ -3,13 +3,11 @@
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import wraps
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from coordination.audit.actions import FINISH_BULK, Action, EntryStatus
 from coordination.audit.api import RunningIntervention, intervention, record_result
 from coordination.queues.bulk.tables import BulkState, QueueSweep
-
-Method = TypeVar("Method", bound=Callable[..., Any])
 
 _RECORDED_OPTIONS: Final = ("to", "only", "limit", "publishing", "consuming")
 
@@ -46,7 +44,7 @@ def record_end(row: QueueSweep) -> None:
     )
 
 
-def audited_with_actor(action: Action) -> Callable[[Method], Method]:
+def audited_with_actor[Method: Callable[..., Any]](action: Action) -> Callable[[Method], Method]:
     """Decorate a `Queue` method, so that a call with an `actor` is audited as an operator action.
 
     A call without an `actor` comes from application code. It is not audited, so that it works even

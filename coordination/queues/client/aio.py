@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from coordination.connections.thread_pools import (
     StoreThreadPools,
@@ -17,8 +16,6 @@ from coordination.queues.client.reservation import Reservation, ReservedBatch
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime import testmode
 from coordination.runtime.waits import clean_up_if_interrupted
-
-T = TypeVar("T")
 
 _threads = StoreThreadPools("queues", max_workers=32)
 
@@ -44,7 +41,7 @@ async def abandon(pending: Reservation, cause: BaseException) -> None:
             await in_thread(cancel, store=pending.store, is_cleanup=True)
 
 
-async def in_thread(call: Callable[[], T], *, store: QueueStore, is_cleanup: bool = False) -> T:
+async def in_thread[T](call: Callable[[], T], *, store: QueueStore, is_cleanup: bool = False) -> T:
     """Run `call()` in a thread. See `StoreThreadPools.run_until` for the option and the errors."""
     if store.database is not None and testmode.active() and has_sync_caller():
         # In an async test of a TestCase, the messages are in the test thread's transaction.
@@ -53,7 +50,7 @@ async def in_thread(call: Callable[[], T], *, store: QueueStore, is_cleanup: boo
     return await _threads.run(call, store=store, calls=2, is_cleanup=is_cleanup)
 
 
-async def publish(call: Callable[[], T], *, store: QueueStore) -> T:
+async def publish[T](call: Callable[[], T], *, store: QueueStore) -> T:
     """Run the publishing function `call` in a thread. If sync code is waiting for this coroutine
     (`async_to_sync`), use that code's thread, so that the messages join its `atomic()` block.
     """

@@ -178,7 +178,7 @@ class QueueConsumer:
             started = clock.monotonic()
             try:
                 deliveries = self._reserve(idle_workers)
-            except (InvalidArgument, NotSupportedByStore, ImproperlyConfigured):
+            except InvalidArgument, NotSupportedByStore, ImproperlyConfigured:
                 raise  # retrying cannot fix these
             except Exception as error:  # noqa: BLE001 - it is logged
                 failures += 1

@@ -52,7 +52,7 @@ class ConsumerOptions:
         """The timeout in milliseconds."""
         return None if self.timeout is None else round(self.timeout * 1000)
 
-    def changed(self, given: Mapping[str, Any]) -> "ConsumerOptions":
+    def changed(self, given: Mapping[str, Any]) -> ConsumerOptions:
         """Return these options with the `given` ones in their place. Raises InvalidArgument."""
         for name in given:
             if name not in _VALIDATORS:

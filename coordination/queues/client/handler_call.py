@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -14,10 +13,8 @@ from coordination.connections.django_db.deadlines import close_if_streaming
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.callables import require_eager_result
 
-T = TypeVar("T")
 
-
-def call_handler(
+def call_handler[T](
     function: Callable[[], T], *, what: str, after_database_use: Callable[[], None] | None = None
 ) -> T:
     """Call the message handler `function`, clean up after it, and return its result.
@@ -39,7 +36,7 @@ def call_handler(
     return result
 
 
-def call_eagerly(function: Callable[[], T], *, what: str) -> T:
+def call_eagerly[T](function: Callable[[], T], *, what: str) -> T:
     """Call the project's `function`. Raises InvalidArgument if that has not run its code.
 
     If the function forks, the child process exits as soon as it leaves the function.

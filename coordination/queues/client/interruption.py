@@ -6,13 +6,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from typing import TypeVar
 
 from asgiref.sync import async_to_sync
 
 from coordination.exceptions import HandlerTimeout
-
-T = TypeVar("T")
 
 
 class AttemptInterruption:
@@ -49,16 +46,16 @@ class AttemptInterruption:
             self.is_delivered = True
             raise copy(self.error)  # each traceback needs its own
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Call sync code that may be interrupted."""
         return self._enforce_timeout(partial(self._call_sync, function))
 
-    def call_async(self, function: Callable[[], Awaitable[T]]) -> T:
+    def call_async[T](self, function: Callable[[], Awaitable[T]]) -> T:
         """Run async code that may be cancelled. Its `sync_to_async` calls use this thread."""
         run: Callable[[], T] = partial(async_to_sync(self._await), function)
         return self._enforce_timeout(run)
 
-    def _enforce_timeout(self, function: Callable[[], T]) -> T:
+    def _enforce_timeout[T](self, function: Callable[[], T]) -> T:
         try:
             result = function()
         except Exception as raised:
@@ -69,7 +66,7 @@ class AttemptInterruption:
             self.raise_error()
         return result
 
-    def _call_sync(self, function: Callable[[], T]) -> T:
+    def _call_sync[T](self, function: Callable[[], T]) -> T:
         try:
             self.is_in_sync_call = True
             self.raise_error()
@@ -77,7 +74,7 @@ class AttemptInterruption:
         finally:
             self.is_in_sync_call = False
 
-    async def _await(self, function: Callable[[], Awaitable[T]]) -> T:
+    async def _await[T](self, function: Callable[[], Awaitable[T]]) -> T:
         task = asyncio.current_task()
         assert task is not None
 

@@ -4,19 +4,16 @@ import threading
 from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Generic, TypeVar
 
 from coordination import runtime
 from coordination.queues.core.prefetch_rules import PREFETCH_MAX, HandlerTimings, shared_ack_wait_s
 from coordination.runtime import clock
 
-M = TypeVar("M")
-
 STOP_CHECK_S = 1.0
 """The longest that the reserving thread waits before it checks for shutdown."""
 
 
-class PrefetchBuffer(Generic[M]):
+class PrefetchBuffer[M]:
     """Buffers a consumer's reserved messages for its worker threads, and their unsent acks.
 
     To save calls to the store, the consumer reserves extra messages in advance (prefetching), and

@@ -28,7 +28,7 @@ class PostponedMessage:
     """The time from the message's publication until `last_at`."""
     times: int = 0
 
-    def again(self, *, delay_s: float, age_s: float, now: float) -> "PostponedMessage":
+    def again(self, *, delay_s: float, age_s: float, now: float) -> PostponedMessage:
         """Return the record after one more postponement."""
         return replace(self, last_at=now, delay_s=delay_s, age_s=age_s, times=self.times + 1)
 

@@ -26,7 +26,7 @@ class HandlerTimings(NamedTuple):
     elapsed_s: float = 0.0
     """Like `total_s`, but the time during which calls overlapped counts once."""
 
-    def with_call(self, duration_s: float, *, since_previous_s: float) -> "HandlerTimings":
+    def with_call(self, duration_s: float, *, since_previous_s: float) -> HandlerTimings:
         """Add a call that has finished `since_previous_s` after the previous one."""
         return HandlerTimings(
             calls=self.calls + 1,

@@ -159,7 +159,7 @@ def check_event(
     counts.events += 1
     try:
         violations = list(_RULES.get(event.kind, _on_other)(state, event, counts))
-    except (KeyError, IndexError, TypeError, ValueError, OverflowError):
+    except KeyError, IndexError, TypeError, ValueError, OverflowError:
         counts.unreadable += 1
         discard_messages(state)
         return []

@@ -155,7 +155,7 @@ def _apply(history: MessageHistory, event: StoreEvent, index: int) -> None:
     """
     try:
         changed = _CHANGES[event.kind](event, index)
-    except (KeyError, IndexError, TypeError, ValueError, OverflowError):
+    except KeyError, IndexError, TypeError, ValueError, OverflowError:
         changed = {}  # A later version may use another format.
     # Messages beyond the limit get no new record, but an existing record is still updated.
     if changed and (index < HISTORIES_PER_CALL or event.kind not in _BATCH_EVENTS):

@@ -289,7 +289,7 @@ def aliases() -> list[str]:
 def _has_queues(alias: str) -> bool:
     try:
         queue_store(alias)
-    except (NotSupportedByStore, ImportError):
+    except NotSupportedByStore, ImportError:
         return False  # An in-memory SQLite database, or a missing client library.
     return True
 

@@ -254,7 +254,7 @@ class SimulatedSweeper:
                     yield from coordinator.finish_branches([branch.seq], outcome)
                 else:
                     yield from coordinator.finish_locally(branch, outcome)
-            except (BranchLocked, ConnectionBroken):
+            except BranchLocked, ConnectionBroken:
                 continue
 
 

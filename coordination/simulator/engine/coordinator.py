@@ -341,7 +341,7 @@ class SimulatedCoordinator:
                 results.append(
                     (seq, (yield from self.finish_branch(self.branches[seq - 1], outcome)))
                 )
-            except (BranchLocked, ConnectionBroken):
+            except BranchLocked, ConnectionBroken:
                 delayed.append(seq)
         if delayed:
             wait_us = self.sim.rng.below(1 << 40)

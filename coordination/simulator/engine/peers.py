@@ -40,7 +40,7 @@ class PeerWorker:
                     yield from self._finish(seq, outcome)
                 elif phase is Phase.PREPARE:
                     yield from self._prepare(seq, left_us)
-            except (BranchLocked, ConnectionBroken):
+            except BranchLocked, ConnectionBroken:
                 return
 
     def _prepare(self, seq: int, left_us: int) -> Steps:

@@ -43,7 +43,7 @@ class ClassicSite:
     It has a durable state, and remembers the messages it has received since it last started.
     """
 
-    def __init__(self, world: "ClassicWorld", name: str, state: SiteState) -> None:
+    def __init__(self, world: ClassicWorld, name: str, state: SiteState) -> None:
         self.world, self.sim = world, world.sim
         self.name, self.state = name, state
         self.first = True

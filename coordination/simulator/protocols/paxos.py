@@ -103,7 +103,7 @@ class PaxosCoordinator(SimulatedCoordinator):
             outcome = paxos.outcome(chosen)
             if outcome is not None:
                 yield from self.finish_locally(branch, outcome)
-        except (BranchLocked, ConnectionBroken):
+        except BranchLocked, ConnectionBroken:
             return
 
 

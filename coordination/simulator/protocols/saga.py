@@ -208,7 +208,7 @@ class SagaCoordinator(SimulatedCoordinator):
             return set(), False
         try:
             ballots, decision = yield from self.vote(process, works)
-        except (BranchLocked, ConnectionBroken):
+        except BranchLocked, ConnectionBroken:
             return set(), False
         decided = decision is not None and decision[1]
         return {seq for seq, _ in ballots}, decided

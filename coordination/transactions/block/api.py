@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import wraps
 from types import TracebackType
-from typing import Never, ParamSpec, TypeVar
+from typing import Never
 
 from django.db import connections
 
@@ -20,9 +20,6 @@ from coordination.transactions.block import declarations, labels, open_block
 from coordination.transactions.block.handle import AtomicTransaction
 from coordination.transactions.block.open_block import OpenBlock
 from coordination.transactions.deciding import waiting_statements
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 OPTIONS = ("name", "deadline", "savepoint", "durable")
 EXAMPLE = 'distributed_atomic("default", "bank")'
@@ -41,7 +38,7 @@ class DistributedAtomic:
     savepoint: bool
     durable: bool
 
-    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+    def __call__[**P, T](self, function: Callable[P, T]) -> Callable[P, T]:
         """Run `function` in the block. On a view, this replaces ATOMIC_REQUESTS."""
         name = getattr(function, "__qualname__", type(function).__qualname__)
         lazy_kinds = (

@@ -1,5 +1,7 @@
 """Routes Django's `atomic()` to a block: inside one, or on a database of ATOMIC_DATABASES."""
 
+from __future__ import annotations
+
 import sys
 from functools import cache
 from types import TracebackType
@@ -103,7 +105,7 @@ def _exit_in_test_case(inner: AtomicMethods, atomic: Any, connection: Any, *exce
 
 
 @cache
-def _block_class() -> "type[OpenBlock]":
+def _block_class() -> type[OpenBlock]:
     # A project without blocks does not load the commit engine.
     from coordination.transactions.block.open_block import OpenBlock
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import ExitStack
-from typing import Any, TypeVar
+from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -13,8 +13,6 @@ from coordination.connections.django_db.transaction_events import CommitHook, ha
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.block.swallowed_errors import DiscardedWrites, RollbackCause
 from coordination.transactions.branches.xa_attempt import MustRollBack
-
-T = TypeVar("T")
 
 
 class Levels:
@@ -88,7 +86,7 @@ class Levels:
         if self.is_observed or not member.enter_if_unused(savepoint=savepoint, is_named=is_named):
             self.alone(member.enter, savepoint=savepoint, is_named=is_named)
 
-    def alone(self, call: Callable[..., T], *args: Any, **kwargs: Any) -> T:
+    def alone[T](self, call: Callable[..., T], *args: Any, **kwargs: Any) -> T:
         """Run `call`, whose savepoints stay on the connection that it names."""
         was_repeating = self.is_repeating
         try:

@@ -60,13 +60,13 @@ logger = logging.getLogger(__name__)
 _LIMIT_IDLE_TIME = "SET LOCAL idle_in_transaction_session_timeout = %s"
 
 
-def of(connection: Any) -> "OpenBlock | None":
+def of(connection: Any) -> OpenBlock | None:
     """Return the open block that has the connection, or None."""
     group = transaction_events.group_of(connection)
     return group if isinstance(group, OpenBlock) else None
 
 
-def enclosing(aliases: Sequence[str]) -> "OpenBlock | None":
+def enclosing(aliases: Sequence[str]) -> OpenBlock | None:
     """Return the block in which a `distributed_atomic()` on `aliases` nests, or None.
 
     Raises InvalidArgument inside a transaction that could end without that block.

@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
 
 from django.db import connections
 
@@ -34,7 +33,6 @@ from coordination.transactions.errors import AttemptMayBeRunning
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 RENEW_S = 1.0
 SUSPECT_MS = 4_000
@@ -62,7 +60,7 @@ class _Lease:
     op: str = field(default_factory=lambda: f"run{secrets.token_hex(3)}")
 
 
-def run(work: BranchWork, attempt: Callable[[], T]) -> T:
+def run[T](work: BranchWork, attempt: Callable[[], T]) -> T:
     """Record that the step may take effect, and call `attempt` under a lease.
 
     Raises BranchBusy if another attempt holds the branch's lock, and Django's errors.

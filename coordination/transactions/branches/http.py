@@ -9,7 +9,6 @@ import math
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import TypeVar
 
 from coordination.exceptions import UnknownParticipant
 from coordination.failpoints import hit
@@ -36,7 +35,6 @@ VERSION = 1
 CALLS_MAX = 16
 """How many services of one transaction are called concurrently."""
 
-T = TypeVar("T")
 
 _VOTES = {"": Vote.YES, "yes": Vote.YES, "read_only": Vote.READ_ONLY}
 
@@ -112,7 +110,7 @@ def _call(work: BranchWork, phase: str, remaining_ms: int | None) -> http_client
     return http_client.call(work.participant, body, remaining_ms=remaining_ms, on_failure=save)
 
 
-def _call_concurrently(
+def _call_concurrently[T](
     request: Callable[[BranchWork], T], works: Sequence[BranchWork]
 ) -> list[T | RetryLater]:
     """Call `request` for each branch concurrently, and return the results in order.

@@ -3,7 +3,6 @@
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from coordination.connections.django_db import tenants
 from coordination.connections.thread_pools import (
@@ -13,13 +12,10 @@ from coordination.connections.thread_pools import (
 )
 from coordination.runtime import deadlines
 
-T = TypeVar("T")
-
-
 _threads = StoreThreadPools("transaction", max_workers=16, needs_tenant=True)
 
 
-async def in_thread(
+async def in_thread[T](
     call: Callable[[], T], *, until: float = math.inf, stop: Callable[[], object] | None = None
 ) -> T:
     """Run the blocking `call` in a thread with the deadline `until`, and return its result.

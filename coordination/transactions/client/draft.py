@@ -217,7 +217,7 @@ class Draft:
         self.require_open()
         try:
             return provider_of(kind).stage(self._effects, target, value, options)
-        except (InvalidArgument, InvalidName):
+        except InvalidArgument, InvalidName:
             _, found = _extract_steps({"call": [target, value, options]})
             if found:
                 raise _reference_in_effect_error() from None

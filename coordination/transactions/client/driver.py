@@ -16,7 +16,6 @@ import secrets
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import TypeVar
 
 from coordination import conf
 from coordination.connections.django_db import atomic_blocks, database, guard_scopes
@@ -58,8 +57,6 @@ from coordination.transactions.stores.backends import identity, store
 from coordination.transactions.stores.pending_begin import PendingBegin
 
 logger = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class TransactionDriver:
@@ -108,7 +105,7 @@ class TransactionDriver:
         """Return the tracing span of the caller."""
         return spans.caller_span(self.gid, self.options.name, self.options.protocol, waits=waits)
 
-    def supervise(self, call: Callable[[], T]) -> T:
+    def supervise[T](self, call: Callable[[], T]) -> T:
         """Run `call` within the deadline. Abort the transaction if it is late or interrupted."""
         return self._supervisor.run(call)
 
@@ -310,7 +307,7 @@ class TransactionDriver:
             raise self._waiter.not_submitted_error()
         return due
 
-    def _run(self, call: Callable[[], T]) -> T:
+    def _run[T](self, call: Callable[[], T]) -> T:
         """Run `call`, which submits the transaction, and then the inline participants' hooks."""
         try:
             return self.supervise(call)
@@ -318,7 +315,7 @@ class TransactionDriver:
             if self._hooks.by_branch:
                 self._settle_hooks()
 
-    async def _arun(self, call: Awaitable[T]) -> T:
+    async def _arun[T](self, call: Awaitable[T]) -> T:
         """Async version of `_run`."""
         try:
             return await self._supervisor.arun(call)

@@ -44,17 +44,17 @@ class Enlisting(ABC):
     ) -> Step[Any]: ...
 
     @overload
-    def enlist(
+    def enlist[**P, R](
         self, participant: type[_HasAction[P, R]], /, *values: P.args, **args: P.kwargs
     ) -> Step[R]: ...
 
     @overload
-    def enlist(
+    def enlist[**P, R](
         self, participant: type[_HasReserve[P, R]], /, *values: P.args, **args: P.kwargs
     ) -> Step[R]: ...
 
     @overload
-    def enlist(
+    def enlist[**P, R](
         self,
         participant: Callable[Concatenate[Context, P], R],
         /,
@@ -64,7 +64,7 @@ class Enlisting(ABC):
 
     # Python's typing cannot add keywords to a ParamSpec, so these two check no arguments.
     @overload
-    def enlist(
+    def enlist[R](
         self,
         participant: _Code[R],
         /,
@@ -75,7 +75,7 @@ class Enlisting(ABC):
     ) -> Step[R]: ...
 
     @overload
-    def enlist(
+    def enlist[R](
         self, participant: _Code[R], /, *values: Any, pivot: bool, **args: Any
     ) -> Step[R]: ...
 

@@ -12,7 +12,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from coordination import runtime
 from coordination.connections.django_db import database
@@ -35,10 +34,8 @@ LEADER_TIMEOUT_S = 1.0
 The thread that commits for the group (the leader) may be stuck on a dead server.
 """
 
-Item = TypeVar("Item")
 
-
-class _GroupMember(Generic[Item]):
+class _GroupMember[Item]:
     """A thread that waits for its item to be processed in a group commit.
 
     The thread wakes when the group's leader (the thread that commits for all) has processed the
@@ -55,12 +52,12 @@ class _GroupMember(Generic[Item]):
         self.wakeup.acquire()
 
 
-def _wait(member: _GroupMember[Item], timeout_s: float) -> bool:
+def _wait[Item](member: _GroupMember[Item], timeout_s: float) -> bool:
     """Wait to be woken, at most until the caller's deadline. Return whether it was woken."""
     return member.wakeup.acquire(timeout=deadlines.cap_ms(int(timeout_s * 1000)) / 1000)
 
 
-class GroupCommit(Generic[Item]):
+class GroupCommit[Item]:
     """Batches items from concurrent threads, so that one thread (the leader) processes them all.
 
     The leader calls `perform` with at most `max_size` items. `perform` returns whether it

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from coordination.connections.django_db import atomic_blocks, database
 from coordination.exceptions import (
@@ -36,8 +36,6 @@ ROWS_TIMEOUT_S = 1.0
 """How long a poll waits for the coordinator's database if the Paxos quorum can answer instead."""
 NO_VOTE_TIMEOUT_S = 1.0
 """How long an abort's error waits for the row of the no vote that caused it."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,7 +233,7 @@ class OutcomeWaiter:
         try:
             with atomic_blocks.outside_transaction(store().using):
                 vote = store().deciding_no_vote(self.gid)
-        except (CoordinationError, database.StatementError):
+        except CoordinationError, database.StatementError:
             return None
         if vote is None:
             return _AbortCause()
@@ -260,7 +258,7 @@ class OutcomeWaiter:
             raise error from cause
         raise error
 
-    def wait_for(self, read: Callable[[], T | None], due: float) -> T:
+    def wait_for[T](self, read: Callable[[], T | None], due: float) -> T:
         """Poll `read` until it returns a value. Raises OutcomeUnknown at `due`."""
         for pause_s in self._poll_pauses(due):
             if (value := _read(read, due)) is not None:
@@ -268,7 +266,7 @@ class OutcomeWaiter:
             time.sleep(pause_s)
         raise self.timeout_error()
 
-    async def await_for(self, read: Callable[[], T | None], due: float) -> T:
+    async def await_for[T](self, read: Callable[[], T | None], due: float) -> T:
         """Async version of `wait_for`. It does not occupy a thread."""
         for pause_s in self._poll_pauses(due):
             if (value := await _aread(read, due)) is not None:
@@ -294,12 +292,12 @@ class OutcomeWaiter:
         )
 
 
-def _read(read: Callable[[], T], due: float, overtime_s: float = deadlines.CLEANUP_S) -> T:
+def _read[T](read: Callable[[], T], due: float, overtime_s: float = deadlines.CLEANUP_S) -> T:
     """Run one poll of a wait that ends at `due`. A late poll still gets its overtime."""
     return deadlines.run(read, until=max(due, clock.monotonic()) + overtime_s)
 
 
-async def _aread(
+async def _aread[T](
     read: Callable[[], T], due: float, overtime_s: float = deadlines.CLEANUP_S
 ) -> T | None:
     """Async version of `_read`. Return None if no thread is free: the transaction goes on."""

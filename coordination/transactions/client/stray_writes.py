@@ -15,7 +15,7 @@ from coordination.transactions.participants import context
 _LIBRARIES = ("django.", "coordination.", "asgiref.", "contextlib")
 
 # A context variable, because the ORM runs an async caller's queries in another thread.
-_watch: "ContextVar[WriteWatch | None]" = ContextVar("concord_write_watch", default=None)
+_watch: ContextVar[WriteWatch | None] = ContextVar("concord_write_watch", default=None)
 
 
 class WriteWatch:

@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TypeVar
 
 from coordination.connections.celery_names import SoftTimeLimitExceeded
 from coordination.connections.django_db import atomic_blocks, database
@@ -33,7 +32,6 @@ from coordination.transactions.stores.backends import store
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 GRACE_MS = 500
 """How long after the deadline the call goes on, so that a late branch can give its own reason."""
@@ -65,12 +63,12 @@ class Supervisor:
         self._step_deadline = CallerDeadline(clock.monotonic() + deadline_ms / 1000)
         self.due = self._step_deadline.at + GRACE_MS / 1000
 
-    def run(self, call: Callable[[], T]) -> T:
+    def run[T](self, call: Callable[[], T]) -> T:
         """Run `call` within the deadline. Abort the transaction if the call is interrupted."""
         watched = partial(cancellation.run, call, is_cancelled=lambda: self.is_cancelled)
         return deadlines.run(partial(self._run, watched), until=self.due)
 
-    def _run(self, call: Callable[[], T]) -> T:
+    def _run[T](self, call: Callable[[], T]) -> T:
         try:
             result = self._step_deadline.run(call)
             self.expire_if_due()
@@ -95,13 +93,13 @@ class Supervisor:
 
         await aio.in_thread(run, until=self.due, stop=stop)
 
-    async def arun(self, call: Awaitable[T]) -> T:
+    async def arun[T](self, call: Awaitable[T]) -> T:
         """Async version of `run`."""
         try:
             result = await call
             if self._is_due():
                 await aio.clean_up(self.expire_if_due)
-        except (CoordinationError, GeneratorExit):  # a closed coroutine cannot wait
+        except CoordinationError, GeneratorExit:  # a closed coroutine cannot wait
             raise
         except BaseException as error:
             await self.aabort(error)

@@ -6,7 +6,6 @@ how many branches (participants' parts) share one Celery message or one commit o
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 COMMITS_PER_DECISION = 4
 INTERVAL_MS_MAX = 25
@@ -26,7 +25,7 @@ class GroupCommitPacing:
 
     latency_ms: float = 0
 
-    def with_latency(self, latency_ms: float) -> "GroupCommitPacing":
+    def with_latency(self, latency_ms: float) -> GroupCommitPacing:
         """Return a copy whose moving average includes one more measured latency.
 
         `latency_ms` is how long a caller waited for its transaction to be decided.
@@ -51,24 +50,21 @@ class VoteBatchSize:
 
     size: int = 1
 
-    def grow(self) -> "VoteBatchSize":
+    def grow(self) -> VoteBatchSize:
         """Return a copy with twice the batch size, up to `VOTES_MAX`.
 
         Called after a full batch of transactions ran without blocking each other.
         """
         return replace(self, size=min(VOTES_MAX, 2 * self.size))
 
-    def reset(self) -> "VoteBatchSize":
+    def reset(self) -> VoteBatchSize:
         """Return a copy with a batch size of 1, after one transaction's locks blocked the
         others.
         """
         return replace(self, size=1)
 
 
-Branch = TypeVar("Branch")
-
-
-def pack_messages(
+def pack_messages[Branch](
     branches_by_gid: Mapping[str, Sequence[Branch]], *, size: int
 ) -> Iterator[dict[str, Sequence[Branch]]]:
     """Split branches, keyed by transaction gid, into messages of at most `size` branches.

@@ -66,7 +66,7 @@ class EndingCount:
         """The values that counts must share to be merged."""
         return self.period_ms, self.name, self.ending, self.error
 
-    def plus(self, other: "EndingCount") -> "EndingCount":
+    def plus(self, other: EndingCount) -> EndingCount:
         """Return the sum of two counts."""
         return replace(
             other if other.last_ms >= self.last_ms else self,

@@ -74,7 +74,7 @@ def decode(returned: Returned | None, *, step: str, item: ItemPath = ()) -> Any:
     try:
         for key in item:
             value = value[key]
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         raise ResultUnavailable(
             f"The result of {step} has no item {subscripts(item)}. Check what the step returns."
         ) from None

@@ -1,8 +1,10 @@
 """The handles that `enlist` returns, and how they are found in a later step's arguments."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, Self, cast
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, Self, cast
 
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.durations import Seconds
@@ -11,14 +13,8 @@ from coordination.kernel.reprs import short_repr
 from coordination.transactions.core.results import ItemPath, subscripts
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    R_co = TypeVar("R_co", covariant=True, default=Any)
     _AnyArgument = Any  # A step may stand for an argument of any type.
 else:
-    from typing import TypeVar
-
-    R_co = TypeVar("R_co", covariant=True)
 
     class _AnyArgument:
         __slots__ = ()
@@ -33,7 +29,7 @@ class ResultSource(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Step(_AnyArgument, Generic[R_co]):
+class Step[R_co = Any](_AnyArgument):
     """A handle to an enlisted branch. Branches are numbered from 1.
 
     In a later step's arguments, the step or an item of it (`order["id"]`) stands for its result.
@@ -87,7 +83,7 @@ class StepItem:
         """Async version of `result`."""
         return await self.step._reader().aread(self.path, wait)
 
-    def __getitem__(self, key: object) -> "StepItem":
+    def __getitem__(self, key: object) -> StepItem:
         if not isinstance(key, str | int):
             raise InvalidArgument(
                 f"An item of a step's result is selected by a str or an int, not {short_repr(key)}."

@@ -153,7 +153,7 @@ class NewTransaction:
         is_local = branch.node == self.node and bool(branch.using)
         return is_local and branch.mode is Mode.XA and branch.form in (Form.PREPARE, Form.PIVOT)
 
-    def first_attempt(self, branch: NewBranch) -> "BranchWork":
+    def first_attempt(self, branch: NewBranch) -> BranchWork:
         """Return the `BranchWork` for a branch's first attempt, without reading the database."""
         return BranchWork(
             gid=self.gid,
@@ -386,6 +386,6 @@ class BranchWork:
             self.local.refusals[self.participant] = error
         return None if error is None else {"raised": type(error).__name__}
 
-    def after_ms(self, elapsed_ms: int) -> "BranchWork":
+    def after_ms(self, elapsed_ms: int) -> BranchWork:
         """Return the work with `elapsed_ms` less time until the deadline."""
         return replace(self, remaining_ms=self.remaining_ms - elapsed_ms) if elapsed_ms else self

@@ -87,7 +87,7 @@ class CommitDetails:
         return json.dumps({key: value for key, value in stored.items() if value != ""})
 
     @classmethod
-    def from_json(cls, gid: str, text: str) -> "CommitDetails":
+    def from_json(cls, gid: str, text: str) -> CommitDetails:
         """Undo `to_json`."""
         stored = json.loads(text)
         listed = stored["members"]

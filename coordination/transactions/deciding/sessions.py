@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import django.db
 from django.db import connections
@@ -28,8 +28,6 @@ from coordination.runtime import clock, deadlines
 from coordination.transactions.branches import role_ownership
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.errors import StepFailed
-
-T = TypeVar("T")
 
 REQUEST_S = 2.0
 QUEUE_S = 120.0
@@ -106,7 +104,7 @@ class Sessions:
         """End a session that leads to a standby, because its address may have a primary by now."""
         held_session.end(self._used[alias])
 
-    def _request(self, alias: str, call: Callable[..., T]) -> T:
+    def _request[T](self, alias: str, call: Callable[..., T]) -> T:
         if alias in self._unreachable:
             raise self._unreachable[alias]
         if alias not in connections.settings or not database.is_postgresql(alias):
@@ -181,7 +179,7 @@ class Sessions:
         return _as_current(connection, connect)
 
 
-def _as_current(connection: Any, call: Callable[[], T]) -> T:
+def _as_current[T](connection: Any, call: Callable[[], T]) -> T:
     """Run `call`, which may look the connection up by its alias, as a signal receiver does."""
     usual = connections[connection.alias]
     try:

@@ -7,7 +7,7 @@ carry a signed *brief*: everything that its worker needs to run any phase of the
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from coordination import conf
 from coordination.exceptions import DecryptionFailed, ResultUnavailable
@@ -28,7 +28,6 @@ from coordination.transactions.stores.backends import identity, store
 
 logger = logging.getLogger(__name__)
 
-AnyBranch = TypeVar("AnyBranch", NewBranch, BranchSnapshot)
 Args = Mapping[int, Mapping[str, Any]]
 
 
@@ -122,7 +121,7 @@ def _record_unreadable(gid: str, seq: int, phase: Phase, error: DecryptionFailed
     store().append_event(gid, "branch.delayed", seq=seq, data=data, by=identity(), error=reason)
 
 
-def _messages(
+def _messages[AnyBranch: (NewBranch, BranchSnapshot)](
     wanted: Sequence[tuple[Phase, str, AnyBranch]],
 ) -> Iterator[tuple[Phase, str, dict[str, Sequence[AnyBranch]]]]:
     """Split the `wanted` (phase, gid, branch) requests into Celery messages.
@@ -138,7 +137,7 @@ def _messages(
             yield phase, node, message
 
 
-def _send(
+def _send[AnyBranch: (NewBranch, BranchSnapshot)](
     phase: Phase,
     node: str,
     message: Mapping[str, Sequence[AnyBranch]],

@@ -5,6 +5,8 @@ decision to the list named in the transaction's row. A notification can be lost,
 also polls the row: notifications make waiting fast, and polling makes it reliable.
 """
 
+from __future__ import annotations
+
 import json
 import logging
 import math
@@ -54,7 +56,7 @@ class Decision:
 class DecisionSubscription:
     """One caller's subscription to the decision of one transaction."""
 
-    def __init__(self, mailbox: "Mailbox") -> None:
+    def __init__(self, mailbox: Mailbox) -> None:
         self._mailbox = mailbox
         self._received = Wakeup()
         self._decision: Decision | None = None
@@ -103,7 +105,7 @@ class Mailbox:
     Decisions from other processes arrive on a Redis list. Without Redis, the callers poll for them.
     """
 
-    def __init__(self, store: "RedisStore | None", *, node: str, poll_ms: int = POLL_MS) -> None:
+    def __init__(self, store: RedisStore | None, *, node: str, poll_ms: int = POLL_MS) -> None:
         self._store = store
         self._node = node
         self._poll_ms = poll_ms
@@ -217,7 +219,7 @@ class Mailbox:
             self._push(self._store, by_address)
 
     def _push(
-        self, store: "RedisStore", by_address: Mapping[str, Sequence[Mapping[str, str]]]
+        self, store: RedisStore, by_address: Mapping[str, Sequence[Mapping[str, str]]]
     ) -> None:
         calls: list[tuple[str | int, ...]] = []
         for address, payload in by_address.items():
@@ -275,7 +277,7 @@ class Mailbox:
                 )
                 for payload in json.loads(message)
             }
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             logger.exception(
                 "Ignoring a malformed decision notification from Redis: %.200r", message
             )

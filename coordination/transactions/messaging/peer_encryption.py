@@ -4,6 +4,8 @@ A peer does not have this project's encryption keys, so the key is derived with 
 secret that signs the message. The signature covers the ciphertext.
 """
 
+from __future__ import annotations
+
 import json
 import os
 from base64 import b64decode, b64encode
@@ -81,7 +83,7 @@ def _decrypt(field: Mapping[str, str], *, context: str, peer: str) -> Any:
     return json.loads(_cipher(secret).decrypt(nonce, encrypted[NONCE_BYTES:], context.encode()))
 
 
-def _cipher(secret: str) -> "AESGCMSIV":
+def _cipher(secret: str) -> AESGCMSIV:
     with CRYPTOGRAPHY.needed_by("Encryption between peers"):
         from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
         from cryptography.hazmat.primitives.hashes import SHA256

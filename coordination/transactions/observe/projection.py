@@ -272,7 +272,7 @@ def apply(record: ProjectedTransaction | None, event: StoreEvent) -> ProjectedTr
     try:
         after = _HANDLERS.get(event.kind, _unchanged)(before, event)
         note = _acknowledgement(event)
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         after, note, gap = before, "", True
     return replace(
         after,

@@ -214,7 +214,7 @@ def track(work: BranchWork) -> Iterator[None]:
     """
     try:
         yield
-    except (StepFailed, ServiceNotReady):
+    except StepFailed, ServiceNotReady:
         record_success(work)
         raise
     except (InDoubt, RetryLater, StoreUnresponsive, *UNREACHABLE) as error:
@@ -223,7 +223,7 @@ def track(work: BranchWork) -> Iterator[None]:
     except UnknownParticipant:
         release_probe(work)
         raise
-    except (BranchBusy, StatementError):
+    except BranchBusy, StatementError:
         record_success(work)
         raise
     record_success(work)

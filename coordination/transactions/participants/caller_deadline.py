@@ -7,13 +7,10 @@ import math
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TypeVar
 
 from coordination.runtime import clock, deadlines
 from coordination.transactions.errors import LeftToSweeper
 from coordination.transactions.participants.registry import Participant
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -24,7 +21,7 @@ class CallerDeadline:
     cleanup_at: float | None = None
     """The limit for steps that are not external. The first late one sets it."""
 
-    def run(self, call: Callable[[], T]) -> T:
+    def run[T](self, call: Callable[[], T]) -> T:
         """Run `call`, in which `check` applies this deadline."""
         previous = _current.get()
         try:

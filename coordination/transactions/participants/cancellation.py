@@ -5,9 +5,6 @@ A thread cannot be interrupted, so it checks for the cancellation before each st
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class Cancellation(BaseException):
@@ -17,7 +14,7 @@ class Cancellation(BaseException):
 _is_cancelled: ContextVar[Callable[[], bool]] = ContextVar("concord_cancelled", default=bool)
 
 
-def run(call: Callable[[], T], *, is_cancelled: Callable[[], bool]) -> T:
+def run[T](call: Callable[[], T], *, is_cancelled: Callable[[], bool]) -> T:
     """Run `call`, in which `check` raises once `is_cancelled()` is true."""
     previous = _is_cancelled.get()
     try:

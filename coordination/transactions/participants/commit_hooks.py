@@ -3,7 +3,6 @@
 import logging
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TypeVar
 
 from coordination.connections.django_db.transaction_events import (
     CommitHook,
@@ -15,8 +14,6 @@ from coordination.security import encryption
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
-
 
 class CommitHooks:
     """The callbacks that wait for the end of one distributed transaction."""
@@ -27,7 +24,7 @@ class CommitHooks:
         self.applied: set[int] = set()
         """The branches whose commit is known to be visible."""
 
-    def collect(self, call: Callable[[], T]) -> T:
+    def collect[T](self, call: Callable[[], T]) -> T:
         """Run `call`, in which the transaction's participants may register hooks."""
         previous = _collecting.get()
         try:

@@ -1,5 +1,7 @@
 """The `Context` object that every step of a participant receives as `ctx`."""
 
+from __future__ import annotations
+
 import asyncio
 import json
 from collections.abc import Callable, Mapping
@@ -43,7 +45,7 @@ class Context:
     Such a step runs only after the saga has committed.
     """
     signatures: list[dict[str, Any]] = field(default_factory=list)
-    enlisted: "list[Enlistment]" = field(default_factory=list)
+    enlisted: list[Enlistment] = field(default_factory=list)
     """The branches that the participant's code has added by opening nested transactions."""
     joined: tuple[int, ...] | None = None
     """The numbers of the branches that this participant added by opening nested transactions.
@@ -99,7 +101,7 @@ class Context:
         self.refusal = str(reason)
         raise VotedNo(self.refusal)
 
-    def after_commit(self, signature: "Signature[Any] | Task[..., Any]") -> None:
+    def after_commit(self, signature: Signature[Any] | Task[..., Any]) -> None:
         """Send a Celery signature at least once after this branch has committed.
 
         A plain function is not accepted, because another process may finish the branch.

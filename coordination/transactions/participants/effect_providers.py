@@ -66,7 +66,7 @@ class StagedEffects:
         """Return one branch for each counter and queue, sorted by name."""
         return [self._branches[key] for key in sorted(self._branches)]
 
-    def copy(self) -> "StagedEffects":
+    def copy(self) -> StagedEffects:
         """Return a copy that later calls do not change."""
         copied = StagedEffects(self.gid, check=self._check)
         copied._args = dict(self._args)

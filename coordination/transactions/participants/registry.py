@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from types import MappingProxyType
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from coordination import conf
 from coordination.exceptions import CoordinationError, InvalidArgument, UnknownParticipant
@@ -19,8 +19,6 @@ from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import fold_choice, unknown_message
 from coordination.runtime import upcalls
 from coordination.transactions.core.choices import BLOCK_PARTICIPANT, Mode
-
-Body = TypeVar("Body", bound=Callable[..., Any])
 
 LAST = "last"
 
@@ -125,7 +123,7 @@ def _bind(body: Callable[..., Any], names: tuple[str, ...]) -> None:
 _registry: dict[str, Participant] = {}
 
 
-def participant(
+def participant[Body: Callable[..., Any]](
     name: str,
     *,
     using: str = "default",

@@ -92,7 +92,7 @@ def gather_evidence(branch_gid: str) -> OutcomeEvidence:
                 continue
             for outcome in _finished_outcomes(using, f"cc:{gid}:"):
                 databases_by_outcome[outcome].append(using)
-        except (django.db.Error, CoordinationError):
+        except django.db.Error, CoordinationError:
             unreachable.append(using)
     return OutcomeEvidence(
         committed=tuple(databases_by_outcome[Outcome.COMMITTED]),

@@ -29,7 +29,7 @@ def send_reminder(email: str, *, invoice: str) -> str:
 
 
 @task(takes_context=True)
-def print_contract(context: "TaskContext[..., Any]", email: str) -> str:
+def print_contract(context: TaskContext[..., Any], email: str) -> str:
     """Fail on the only attempt that the queue allows, and succeed when an operator retries."""
     if not context.task_result.errors:
         raise StagedError("The printer is out of paper. Retry the task in the dashboard.")
@@ -37,9 +37,7 @@ def print_contract(context: "TaskContext[..., Any]", email: str) -> str:
 
 
 @task(queue_name="partners", takes_context=True)
-def fetch_credit_score(
-    context: "TaskContext[..., Any]", email: str, *, is_busy: bool = True
-) -> int:
+def fetch_credit_score(context: TaskContext[..., Any], email: str, *, is_busy: bool = True) -> int:
     """Pretend to ask a credit bureau. If that is busy, succeed only on the third attempt."""
     if is_busy and context.attempt < 3:
         raise StagedError("The credit bureau is busy. The task will be retried.")

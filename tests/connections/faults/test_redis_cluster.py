@@ -71,7 +71,7 @@ def succeeds(act: Callable[[], object]) -> bool:
     """Return whether the call succeeds."""
     try:
         act()
-    except (StoreUnavailable, OutcomeUnknown):
+    except StoreUnavailable, OutcomeUnknown:
         return False
     return True
 

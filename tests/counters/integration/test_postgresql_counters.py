@@ -159,7 +159,7 @@ def test_a_frozen_server_is_an_error_within_the_deadline(servers: Servers) -> No
 def _answers(call: Callable[[], Any]) -> bool:
     try:
         call()
-    except (OutcomeUnknown, StoreUnavailable):
+    except OutcomeUnknown, StoreUnavailable:
         return False
     return True
 

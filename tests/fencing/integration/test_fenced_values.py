@@ -100,7 +100,7 @@ def test_paused_lock_holder_cannot_write_after_it_resumes(
         for token in (grant, grant.token):
             try:
                 fenced_value("a").set("late", token=token)
-            except (LockLost, StaleToken):
+            except LockLost, StaleToken:
                 refused += 1
         return refused == 2
 

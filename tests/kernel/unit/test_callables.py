@@ -1,6 +1,5 @@
 """Async functions, generators and invalid participants are rejected where sync code is needed."""
 
-import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -13,7 +12,7 @@ from coordination.exceptions import InvalidArgument
 from coordination.transactions.participants import registry
 
 if TYPE_CHECKING:
-    from coordination.transactions.participants.context import Context  # noqa: TC004 - never at runtime
+    from coordination.transactions.participants.context import Context
 
 
 async def send(message: Any) -> None:
@@ -85,7 +84,6 @@ def test_duplicate_name_is_rejected_if_a_step_or_database_differs(
             type("Other", (Steps, TCC), {"name": "stock", **other})
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="Python evaluates them at the definition")
 def test_annotations_may_name_what_only_type_checkers_import(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -100,7 +98,6 @@ def test_annotations_may_name_what_only_type_checkers_import(
         registry.lookup("stock").check_arguments({})
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="Python evaluates them at the definition")
 def test_annotations_of_a_serializer_may_name_what_only_type_checkers_import(monkeypatch):
     class Serializer:
         dumps = loads = bytes

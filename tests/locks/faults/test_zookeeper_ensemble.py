@@ -58,7 +58,7 @@ def retry_until_reachable(call: Callable[[], object]) -> object:
     return until(lambda: [call()], retry_on=(StoreUnavailable, OutcomeUnknown))[0]
 
 
-def waiting(store: ZooKeeperLocks, threads: ThreadPoolExecutor) -> "Callable[[], Grant]":
+def waiting(store: ZooKeeperLocks, threads: ThreadPoolExecutor) -> Callable[[], Grant]:
     """Queue a waiter for the lock `a`, and return a function that waits for its grant."""
 
     def wait() -> Grant:
@@ -97,7 +97,7 @@ def release_with_retries(grant: Grant) -> None:
             grant.release()
         except NotOwner:
             return True
-        except (StoreUnavailable, OutcomeUnknown):
+        except StoreUnavailable, OutcomeUnknown:
             return False
         return True
 
@@ -130,7 +130,7 @@ def test_tokens_rise_over_an_election_even_if_they_are_ahead_of_the_clock(
     def granted() -> bool:
         try:
             begun.append(held(lock("a", wait=0).acquire()))
-        except (StoreUnavailable, OutcomeUnknown, AssertionError):
+        except StoreUnavailable, OutcomeUnknown, AssertionError:
             return False
         return True
 

@@ -29,7 +29,7 @@ class LosingProxy:
         """Send new connections to this port. Open connections are unaffected."""
         self._target = ("127.0.0.1", port)
 
-    def __enter__(self) -> "LosingProxy":
+    def __enter__(self) -> LosingProxy:
         self._threads[0].start()
         return self
 

@@ -147,7 +147,7 @@ class CuttingProxy:
         self.url = f"redis://127.0.0.1:{self._listener.getsockname()[1]}/0"
         self._thread = threading.Thread(target=self._serve, daemon=True)
 
-    def __enter__(self) -> "CuttingProxy":
+    def __enter__(self) -> CuttingProxy:
         self._thread.start()
         return self
 

@@ -166,7 +166,7 @@ class LosingProxy:
         self._pairs: list[tuple[socket.socket, socket.socket]] = []
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
 
-    def __enter__(self) -> "LosingProxy":
+    def __enter__(self) -> LosingProxy:
         self._threads[0].start()
         return self
 

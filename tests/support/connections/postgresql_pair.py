@@ -82,7 +82,7 @@ class Member:
         self.ask(f"ALTER SYSTEM SET {name} = '{value}'")
         self.ask("SELECT pg_reload_conf()")
 
-    def follow(self, other: "Member") -> None:
+    def follow(self, other: Member) -> None:
         """Make this stopped server a standby of `other`, starting from a copy of its data."""
         shutil.rmtree(self.data, ignore_errors=True)
         shutil.copytree(other.data, self.data)

@@ -33,7 +33,7 @@ class PostgresProxy:
         """Drop the reply to every request that contains these bytes."""
         self._silent_to = pattern
 
-    def __enter__(self) -> "PostgresProxy":
+    def __enter__(self) -> PostgresProxy:
         self._threads[0].start()
         return self
 

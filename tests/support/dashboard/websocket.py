@@ -83,7 +83,7 @@ class TopicState:
         self._position = len(self.client.frames)
         return frame
 
-    def until(self, holds: Callable[["TopicState"], bool], *, within_s: float = WAIT_S) -> None:
+    def until(self, holds: Callable[[TopicState], bool], *, within_s: float = WAIT_S) -> None:
         end = time.monotonic() + within_s
         while not holds(self):
             self.step(within_s=max(0.01, end - time.monotonic()))

@@ -15,7 +15,7 @@ QUEUES = "bank.prepare,bank.finish,bank.decide,bank.call,celery,loyalty"
 @contextmanager
 def running(
     environment: Mapping[str, str], *arguments: str, output: IO[str] | int = subprocess.PIPE
-) -> Iterator["subprocess.Popen[str]"]:
+) -> Iterator[subprocess.Popen[str]]:
     """Run Python in its own process group, and kill it at the end of the block."""
     process = subprocess.Popen(
         [sys.executable, *arguments],

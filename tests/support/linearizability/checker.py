@@ -9,7 +9,7 @@ response may have taken effect at any time after it began, or never.
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 from math import inf
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 S = TypeVar("S", bound=Hashable)
 
@@ -92,7 +92,7 @@ LinearizabilityResult = Linearizable | NotLinearizable | SearchLimitReached
 TRIES_MAX = 2_000_000
 
 
-def check(
+def check[S: Hashable](
     history: Sequence[RecordedCall], model: SequentialModel[S], *, tries_max: int = TRIES_MAX
 ) -> LinearizabilityResult:
     """Check whether a history of concurrent calls is linearizable.
@@ -103,7 +103,7 @@ def check(
     return _LinearizationSearch(history, model, tries_max).run()
 
 
-class _LinearizationSearch(Generic[S]):
+class _LinearizationSearch[S: Hashable]:
     """A depth-first search for a one-at-a-time order of recorded calls that the model allows.
 
     It is iterative, because histories can exceed Python's recursion limit.

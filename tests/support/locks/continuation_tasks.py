@@ -16,7 +16,7 @@ TOLD = "test:told"
 GO = "test:go"
 
 
-def redis() -> "Redis[str]":
+def redis() -> Redis[str]:
     return Redis.from_url(os.environ["REDIS_URL"], decode_responses=True)
 
 

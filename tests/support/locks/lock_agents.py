@@ -119,7 +119,7 @@ class Agent:
         return {line["token"]: line["until"] for line in self.log_entries() if "until" in line}
 
 
-def start(log: Path, work: Callable[["AgentLog"], None]) -> Agent:
+def start(log: Path, work: Callable[[AgentLog], None]) -> Agent:
     """Fork a child that does `work`."""
 
     def child() -> bool:

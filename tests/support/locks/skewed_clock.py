@@ -26,7 +26,7 @@ execute_from_command_line(["manage.py", *sys.argv[1:]])
 
 def manage(
     *arguments: str, ahead_s: float, environment: Mapping[str, str]
-) -> "subprocess.Popen[str]":
+) -> subprocess.Popen[str]:
     """Start a command whose clock is `ahead_s` seconds ahead."""
     return subprocess.Popen(
         [sys.executable, "-c", PROGRAM, str(ahead_s), *arguments],

@@ -58,7 +58,7 @@ class Ensemble:
         client = client_of()
         try:
             port = client._connection._socket.getpeername()[1]
-        except (OSError, AttributeError):
+        except OSError, AttributeError:
             return None
         return next(each for each in self.servers if each.port == port)
 
@@ -92,7 +92,7 @@ def highest_token_with_retries(store: ZooKeeperLocks) -> int:
     def responded() -> bool:
         try:
             tokens.append(store.highest_token())
-        except (StoreUnavailable, OutcomeUnknown):
+        except StoreUnavailable, OutcomeUnknown:
             return False
         return True
 

@@ -61,7 +61,7 @@ class ClusterNode:
         self._spawn(self._mapper)
         until(lambda: listens(self._mapper_port), "epmd listens")
 
-    def join(self, first: "ClusterNode") -> None:
+    def join(self, first: ClusterNode) -> None:
         """Make this node join the cluster of `first`, and adopt its user, when it starts."""
         self._cookie.chmod(0o600)
         self._cookie.write_text(first._cookie.read_text())

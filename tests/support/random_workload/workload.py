@@ -74,7 +74,7 @@ def start(step, stopping, seen):
         while not stopping.wait(0.03):
             try:
                 step()
-            except (CoordinationError, Error):  # an outage, a deadlock or an expired lease
+            except CoordinationError, Error:  # an outage, a deadlock or an expired lease
                 connections.close_all()
                 pass_time(0.2)
             except Exception:  # noqa: BLE001

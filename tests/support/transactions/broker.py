@@ -23,7 +23,7 @@ class Message:
 
 
 @contextmanager
-def queues() -> Iterator["redis.Redis"]:
+def queues() -> Iterator[redis.Redis]:
     """Return a client for the broker's Redis database."""
     with redis.Redis.from_url(settings.CELERY_BROKER_URL) as client:
         yield client

@@ -20,7 +20,7 @@ class History:
         self.deadline_at = START + timedelta(seconds=deadline_s)
         self.events: list[StoreEvent] = []
 
-    def add(self, kind: str, *, at_s: float | None = None, **data: Any) -> "History":
+    def add(self, kind: str, *, at_s: float | None = None, **data: Any) -> History:
         at = START + timedelta(seconds=0.01 * len(self.events) if at_s is None else at_s)
         self.events.append(
             StoreEvent(
@@ -35,7 +35,7 @@ class History:
         )
         return self
 
-    def begun(self, *branches: dict[str, Any], protocol: str = "2pc") -> "History":
+    def begun(self, *branches: dict[str, Any], protocol: str = "2pc") -> History:
         return self.add(
             "transaction.begun",
             name="transfer",

@@ -24,7 +24,7 @@ DEADLINE_S = 240
 
 
 @pytest.fixture
-def inner(process_environment: dict[str, str], tmp_path: Path) -> Iterator["Inner"]:
+def inner(process_environment: dict[str, str], tmp_path: Path) -> Iterator[Inner]:
     with serving(tmp_path) as services, ledger.ledgers():
         environment = process_environment | {
             "PLANTED_SERVICES": json.dumps(services),

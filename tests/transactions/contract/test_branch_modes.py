@@ -193,7 +193,7 @@ def test_only_one_of_two_concurrent_attempts_runs_the_body(
 def voted_yes_or_knows_nothing(attempt: Future[BranchBallot]) -> bool:
     try:
         return attempt.result(20).vote is Vote.YES
-    except (BranchBusy, InDoubt):
+    except BranchBusy, InDoubt:
         return True
 
 

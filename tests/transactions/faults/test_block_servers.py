@@ -179,7 +179,7 @@ def keep_calling(call):
     while True:
         try:
             call()
-        except (django.db.Error, CoordinationError):
+        except django.db.Error, CoordinationError:
             connections.close_all()
             pass_time(0.05)
 

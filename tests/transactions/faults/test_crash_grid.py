@@ -119,7 +119,7 @@ class Plan:
         self.steps: grid.Steps = {}
         self.deaths: list[Death] = []
 
-    def drawn_by(self, scene: Scene) -> "Plan":
+    def drawn_by(self, scene: Scene) -> Plan:
         if not self.deaths:
             self.steps = grid.rehearsed(scene)
             scene.settle()

@@ -10,12 +10,14 @@ flusher whose shard lease has expired writes nothing.
          └─────────────────────── trim the journal ◀──────────────────┘
 """
 
+from __future__ import annotations
+
 import logging
 import uuid
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.db import connections, transaction
@@ -68,7 +70,6 @@ ROW_ERRORS = (
 
 ATTEMPTS_MAX = 10
 """The maximum number of attempts to write a change that the cache's SOURCE keeps rejecting."""
-C = TypeVar("C", bound=KeyChange)
 _SET_TIMEOUTS = """
 SELECT set_config('lock_timeout', %s, true), set_config('statement_timeout', %s, true)
 """
@@ -92,7 +93,7 @@ class RetriedChange(NamedTuple):
     is_update: bool
 
 
-class RejectedChange(NamedTuple, Generic[C]):
+class RejectedChange[C: KeyChange](NamedTuple):
     """A cache write that could not be saved to the database (the cache's SOURCE), and the error."""
 
     change: C
@@ -105,7 +106,7 @@ class RejectedChange(NamedTuple, Generic[C]):
         return encrypt_json(text, cache_context(self.change.key))
 
 
-class Unwritten(NamedTuple, Generic[C]):
+class Unwritten[C: KeyChange](NamedTuple):
     """The changes of a batch that did not reach the database."""
 
     rejected: Sequence[RejectedChange[C]] = ()
@@ -289,7 +290,7 @@ class Flusher:
             failpoints.hit("cache-flush.commit.before")
         return unwritten
 
-    def _fence(self, shards: Collection[int]) -> "dict[int, CacheWatermark]":
+    def _fence(self, shards: Collection[int]) -> dict[int, CacheWatermark]:
         """Lock and return the rows that record how far each journal shard is flushed (watermarks).
 
         Raises ShardLeaseLost if a row has a newer fencing token than this flusher's.
@@ -309,7 +310,7 @@ class Flusher:
                 raise ShardLeaseLost
         return locked_rows
 
-    def _apply(self, changes: Sequence[C], *, isolate_errors: bool) -> Unwritten[C]:
+    def _apply[C: KeyChange](self, changes: Sequence[C], *, isolate_errors: bool) -> Unwritten[C]:
         """Write changes, at most one per key, to the cache's SOURCE. Return the unwritten ones.
 
         Without `isolate_errors`, any error propagates. With it, a failing batch is split in half
@@ -350,7 +351,7 @@ class Flusher:
         self._failed_writes = 0
         return discarded
 
-    def _capture(self, rejected: "RejectedChange[Any]", *, attempt: int) -> None:
+    def _capture(self, rejected: RejectedChange[Any], *, attempt: int) -> None:
         key = _storable_key(rejected.change.key)
         self._source_adapter.capture_failure(rejected.error, "flush", attempt=attempt, key=key)
 
@@ -395,7 +396,7 @@ class Flusher:
         )
 
     def _advance_watermarks(
-        self, watermark_rows: "Mapping[int, CacheWatermark]", entries: Iterable[JournalEntry]
+        self, watermark_rows: Mapping[int, CacheWatermark], entries: Iterable[JournalEntry]
     ) -> None:
         from coordination.caches.stores.database import watermarks
 
@@ -438,7 +439,7 @@ def _log_discarded(keys: Sequence[bytes]) -> None:
         )
 
 
-def _is_flushed(entry: JournalEntry, watermark: "CacheWatermark") -> bool:
+def _is_flushed(entry: JournalEntry, watermark: CacheWatermark) -> bool:
     """Return whether a journal entry has already been written to the database.
 
     `watermark` is the row that records the last flushed entry of the entry's shard. A flushed entry
@@ -449,19 +450,19 @@ def _is_flushed(entry: JournalEntry, watermark: "CacheWatermark") -> bool:
     return entry.number <= watermark.number and entry.at_us <= watermark.at_us
 
 
-def _decryptable(dead_letter_rows: "QuerySet[CacheDeadLetter]") -> "list[CacheDeadLetter]":
+def _decryptable(dead_letter_rows: QuerySet[CacheDeadLetter]) -> list[CacheDeadLetter]:
     """Return the first `ROWS_MIN` dead letters that this process can decrypt."""
     rows = dead_letter_rows.iterator(chunk_size=ROWS_MIN)
     readable = (row for row in rows if decryption_error(_retried_change(row)) is None)
     return list(islice(readable, ROWS_MIN))
 
 
-def _retried_change(row: "CacheDeadLetter") -> RetriedChange:
+def _retried_change(row: CacheDeadLetter) -> RetriedChange:
     payload = None if row.payload is None else bytes(row.payload)
     return RetriedChange(row.key.encode(), payload, row.is_update)
 
 
-def _conflicting_keys(rejected: "Iterable[RejectedChange[Any]]") -> list[bytes]:
+def _conflicting_keys(rejected: Iterable[RejectedChange[Any]]) -> list[bytes]:
     """Return the keys that were rejected because another writer changed their rows."""
     return [each.change.key for each in rejected if isinstance(each.error, ConflictError)]
 

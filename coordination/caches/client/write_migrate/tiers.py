@@ -50,7 +50,7 @@ class WriteMigrateTiers(Tiers):
 
     OPTIONS = WRITE_MIGRATE_KEYS
     values: OwnedValueStore
-    listener: "OwnerListener"
+    listener: OwnerListener
 
     def __init__(self, location: str, *, name: str, options: CacheOptions) -> None:
         self._owner_options = parse_owner_options(options)
@@ -281,5 +281,5 @@ def _close_all() -> None:
         tiers.close()
 
 
-_open_tiers: "weakref.WeakSet[WriteMigrateTiers]" = weakref.WeakSet()
+_open_tiers: weakref.WeakSet[WriteMigrateTiers] = weakref.WeakSet()
 atexit.register(_close_all)

@@ -25,7 +25,7 @@ def is_versioned(model: type[models.Model]) -> bool:
 
 
 def check_row_versions(
-    rows: "models.QuerySet[Any]", unique: str, read_versions: Mapping[Any, int]
+    rows: models.QuerySet[Any], unique: str, read_versions: Mapping[Any, int]
 ) -> None:
     """Lock the rows until the commit, and check that no other writer has changed them.
 

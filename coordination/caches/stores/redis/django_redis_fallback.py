@@ -37,7 +37,7 @@ class FallbackScript(BatchedScript):
     django-redis.
     """
 
-    def __init__(self, values: "FallbackValueStore", operation: str, mode: str) -> None:
+    def __init__(self, values: FallbackValueStore, operation: str, mode: str) -> None:
         wrapped = LUA.source("django_redis_fallback", change=LUA.source(operation))
         super().__init__(values.store, wrapped)
         self._values = values

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
-from typing import Generic, Self, TypeVar
+from typing import Self, TypeVar
 
 from coordination import runtime
 from coordination.connections.thread_pools import StoreThreadPools
@@ -36,14 +36,14 @@ _threads = StoreThreadPools("consensus", max_workers=MAX_CONCURRENT_CALLS)
 
 
 @dataclass(frozen=True, slots=True)
-class AcceptorResponse(Generic[T]):
+class AcceptorResponse[T]:
     """One acceptor's result or error."""
 
     alias: str
     result: T | CoordinationError
 
 
-class Broadcast(Generic[T]):
+class Broadcast[T]:
     """Runs `call(acceptor, deadline_ms)` for each acceptor in a thread, and yields the responses.
 
     If the caller stops iterating, the remaining calls continue and their responses are dropped.
@@ -254,8 +254,8 @@ class _WakeupSocket:
                     each.close()
 
 
-def _call_and_report(
-    responses: "queue.SimpleQueue[AcceptorResponse[T]]",
+def _call_and_report[T](
+    responses: queue.SimpleQueue[AcceptorResponse[T]],
     notify: Callable[[], None],
     acceptor: Acceptor,
     call: Callable[[Acceptor, int], T],

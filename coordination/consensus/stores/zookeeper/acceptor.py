@@ -137,7 +137,7 @@ class ZooKeeperAcceptor:
 
     def _plan(
         self, message: AcceptorRequest, tree: RegisterTree, check: CheckVersion
-    ) -> "_PlannedRequest | None":
+    ) -> _PlannedRequest | None:
         """Build the ZooKeeper requests for one Paxos request, without reading the register first.
 
         This assumes that the register is in its cached state or is new. Return None if the acceptor

@@ -118,7 +118,7 @@ class PostgresCounterStore:
             self.using, store=self.alias, connect_ms=limits.get("connect_ms", CONNECT_MS)
         )
 
-    def cell(self, rules: CounterRules) -> "PostgresCounter":
+    def cell(self, rules: CounterRules) -> PostgresCounter:
         return PostgresCounter(self, rules)
 
     def run(self, sql: str, params: Params = (), *, name: str | None = None) -> Rows:

@@ -96,7 +96,7 @@ def _event(packed: bytes) -> CounterChangeEvent | None:
         event = CounterChangeEvent(
             kind, name, checked_us(int(at_us)), node, id_, int(version), before, after, note
         )
-    except (ValueError, OverflowError, KeyError, TypeError):
+    except ValueError, OverflowError, KeyError, TypeError:
         return None
     # No valid name has a brace, which would make the key of its record ambiguous.
     readable = 0 < event.version <= INTEGER_MAX and "{" not in name and "}" not in name

@@ -8,7 +8,7 @@ over 16 groups of keys, also called shards. The keys of each group share a Redis
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from coordination import conf
 from coordination.connections.redis.lua import LuaFolder
@@ -44,7 +44,6 @@ TOMBSTONE_SIGN = b"+"
 """Precedes the stored version of a deleted counter. See delete.lua."""
 LUA = LuaFolder(Path(__file__).parent)
 
-T = TypeVar("T")
 _STATUSES = {status.encode(): status for status in ChangeStatus}
 
 
@@ -60,7 +59,7 @@ class RedisCounterStore:
         self.write = store.script(LUA.source("set"))
         self.delete = store.script(LUA.source("delete"))
 
-    def cell(self, rules: CounterRules) -> "RedisCounter":
+    def cell(self, rules: CounterRules) -> RedisCounter:
         return RedisCounter(self, rules)
 
 
@@ -182,7 +181,7 @@ class RedisCounter:
             return (*keys, holds, tombstones_key(shard)), (*common, *own, unobserved_age_ms())
         return keys, (*common, *own)
 
-    def _retry(self, started_at: float, unknown: OutcomeUnknown, call: Callable[[int], T]) -> T:
+    def _retry[T](self, started_at: float, unknown: OutcomeUnknown, call: Callable[[int], T]) -> T:
         """Retry a call whose reply was lost, within the time left of the store's deadline.
 
         Raise `unknown`, the first attempt's error, if no time is left or the store is unavailable.

@@ -98,5 +98,5 @@ def _event(row: _Row) -> CounterChangeEvent | None:
             after=after,
             note={**fields},
         )
-    except (ValueError, OverflowError, TypeError):
+    except ValueError, OverflowError, TypeError:
         return None

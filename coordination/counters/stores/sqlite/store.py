@@ -109,7 +109,7 @@ class SqliteCounterStore:
         """Return a connection for reading the counter `name`, or several counters."""
         return self.file.reading(self.deadline_ms, Subject("Counter", name) if name else None)
 
-    def cell(self, rules: CounterRules) -> "SqliteCounter":
+    def cell(self, rules: CounterRules) -> SqliteCounter:
         return SqliteCounter(self, rules)
 
 

@@ -138,7 +138,7 @@ class ZooKeeperCounterHolds:
             holds += [ActiveHold(name, branch, amount) for branch, amount in open_.items()]
         return holds
 
-    def _hold_call(self, rules: CounterRules, branch: str, amount: int) -> "_HoldCall":
+    def _hold_call(self, rules: CounterRules, branch: str, amount: int) -> _HoldCall:
         path = f"{self._counters.top}/{quote_node_name(rules.name)}"
         return _HoldCall(self._counters, rules, path, branch=branch, amount=amount)
 

@@ -149,7 +149,7 @@ def _reading(data: bytes) -> CounterReading:
         node = CounterNode.parse(data, initial=0)
         reading_class = TombstoneReading if node.marker else CounterReading
         return reading_class(int(node.stored_value), int(node.version))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         # Concord did not write this node. Return a version that no counter can have.
         return CounterReading(0, -1)
 
@@ -178,5 +178,5 @@ def _event(name: str, version: int, data: bytes, stat: Stat) -> CounterChangeEve
             after=int(fields.pop("after")),
             note=fields,
         )
-    except (ValueError, OverflowError, TypeError, KeyError, AttributeError):
+    except ValueError, OverflowError, TypeError, KeyError, AttributeError:
         return None

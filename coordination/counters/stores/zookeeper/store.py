@@ -88,7 +88,7 @@ class ZooKeeperCounterStore:
         self.node = node
         self.top = f"{store.root}/concord/counters"
 
-    def cell(self, rules: CounterRules) -> "ZooKeeperCounter":
+    def cell(self, rules: CounterRules) -> ZooKeeperCounter:
         return ZooKeeperCounter(self, rules)
 
 

@@ -100,6 +100,6 @@ def _expired_node(reply: Any, age_ms: int) -> CounterNode | None:
         return None
     try:
         node = CounterNode.parse(data, initial=0)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return None  # The auditor reports a znode that Concord did not write.
     return node if node.marker and not node.held else None

@@ -106,7 +106,7 @@ def _stream_entry(id_: bytes, packed: bytes) -> LockStreamEntry:
 def _event(packed: bytes, position: int) -> LockEvent | None:
     try:
         event = parse_packed(packed.decode(), stamp=position)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return event if 0 <= event.token <= TOKEN_MAX else None
 

@@ -130,5 +130,5 @@ def _event(row: _Row) -> LockEvent | None:
             token=int(data.get("token") or 0),
             data=data,
         )
-    except (ValueError, OverflowError, TypeError, KeyError, AttributeError):
+    except ValueError, OverflowError, TypeError, KeyError, AttributeError:
         return None

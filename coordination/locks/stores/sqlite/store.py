@@ -309,7 +309,7 @@ class SqliteLocks:
             yield transaction.load(resource)
 
     @contextmanager
-    def _transaction(self, deadline_ms: int | None) -> Iterator["_LockTransaction"]:
+    def _transaction(self, deadline_ms: int | None) -> Iterator[_LockTransaction]:
         with self._sidecar.transaction(deadline_ms or self.deadline_ms) as db:
             transaction = _LockTransaction(db, node=self._node)
             yield transaction

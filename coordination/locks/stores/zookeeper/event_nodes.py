@@ -65,5 +65,5 @@ def try_decode_event(position: int, data: bytes, stat: Stat) -> LockLogEvent | N
     """
     try:
         return decode_event(position, data, stat)
-    except (ValueError, OverflowError, TypeError, KeyError, AttributeError):
+    except ValueError, OverflowError, TypeError, KeyError, AttributeError:
         return None

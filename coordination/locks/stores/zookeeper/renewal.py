@@ -62,7 +62,7 @@ class RenewOperation:
         outcomes: dict[int, RenewResult],
         claims: dict[int, ClaimNode | None],
     ) -> None:
-        def change(at: int) -> "_RenewalSteps":
+        def change(at: int) -> _RenewalSteps:
             return _RenewalSteps(self._shared, requests[at].resource, *writes[at])
 
         order = list(writes)

@@ -73,7 +73,7 @@ class ClaimQueue:
         joined = [*self.names, ClaimName("", mode, limit, "", 0)]
         return mode is not LockMode.PARTY and grant_rules.count_grantable(joined, ()) == len(joined)
 
-    def with_claim(self, claim: ClaimNode) -> "ClaimQueue":
+    def with_claim(self, claim: ClaimNode) -> ClaimQueue:
         """Return a copy of the queue with the holder or waiter `claim` added at the end."""
         added = sorted_claim_names([claim.path.rpartition("/")[2]])
         return replace(self, names=[*self.names, *added])

@@ -140,7 +140,7 @@ class ChildRunner(AttemptRunner):
         except TimeoutError:
             _, stack = child.kill(dumps_stack=True)
             error = attempt.interruption.error or timeout_error(attempt)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             ending, stack = child.kill()
             name = attempt.delivery.queue.name
             error = HandlerCrashed(f"The handler's process {ending}.", name=name)
@@ -216,7 +216,7 @@ class _Child:
         try:
             while self.wait_while_idle(0):
                 pass
-        except (EOFError, OSError):
+        except EOFError, OSError:
             return True
         return False
 

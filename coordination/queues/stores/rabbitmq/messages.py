@@ -227,7 +227,7 @@ def to_peeked(unacked: UnackedMessage) -> PeekedMessage:
     try:
         body = decode_for_peek(text)
         headers = typed_values.unwrap(json.loads(unacked.message.headers.get(HEADERS, "{}")))
-    except (TypeError, ValueError):  # another program's message
+    except TypeError, ValueError:  # another program's message
         body, headers = text, {}
     return PeekedMessage(
         id=unacked.id,

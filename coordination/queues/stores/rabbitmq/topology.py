@@ -11,7 +11,7 @@ queue.
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from coordination.connections import per_test_namespace
 from coordination.connections.rabbitmq.store import (
@@ -26,8 +26,6 @@ from coordination.connections.rabbitmq.store import (
 )
 from coordination.exceptions import InvalidArgument, StoreUnavailable
 from coordination.queues.core.types import Declaration
-
-T = TypeVar("T")
 
 QUEUES, DEAD = "concord.queues", "concord.dead"
 """The names of two exchanges whose routing key is a queue's name. `QUEUES` routes to that queue,
@@ -104,7 +102,7 @@ def declare(connection: RabbitMQConnection, queue: Declaration, *, store: str) -
     yield channel.send_close()
 
 
-def run_on_consumer(
+def run_on_consumer[T](
     store: RabbitMQStore,
     queue: Declaration,
     steps: Callable[[RabbitMQConnection], Steps[T]],

@@ -63,5 +63,5 @@ def _stream_entry(id_: bytes, packed: bytes) -> QueueEventEntry:
 def _event(packed: bytes) -> QueueChange | None:
     try:
         return parse_event(packed.decode())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

@@ -68,6 +68,6 @@ def _event(row: _Row) -> QueueChange | None:
         from_us(at_us)
         data = json.loads(packed)
         op = str(data.pop("op", ""))
-    except (ValueError, OverflowError, TypeError, AttributeError):
+    except ValueError, OverflowError, TypeError, AttributeError:
         return None
     return QueueChange(kind=kind, queue=queue, at_us=at_us, node=node, op=op, version=0, data=data)

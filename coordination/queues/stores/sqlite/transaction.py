@@ -53,7 +53,7 @@ class QueueTransaction:
     to_notify: set[str] = field(default_factory=set)
     """The names of the queues whose waiters are notified after the commit."""
 
-    def for_queue(self, id_: int, name: str) -> "QueueTransaction":
+    def for_queue(self, id_: int, name: str) -> QueueTransaction:
         """Return a `QueueTransaction` for another queue that shares this SQLite transaction."""
         return QueueTransaction(self.db, id_, name, self.node, self.op, self.now_us, self.to_notify)
 
@@ -231,7 +231,7 @@ class QueueTransaction:
         return len(waiting)
 
     def dead_letter(
-        self, rows: Sequence[Row], dead_letters: "QueueTransaction", error: str, **data: Any
+        self, rows: Sequence[Row], dead_letters: QueueTransaction, error: str, **data: Any
     ) -> int:
         """Move messages to the dead-letter queue, and return how many others this unblocks.
 
@@ -259,7 +259,7 @@ class QueueTransaction:
 
     # Time-based changes
 
-    def apply_timeouts(self, *, max_attempts: int, dead_letters: "QueueTransaction | None") -> None:
+    def apply_timeouts(self, *, max_attempts: int, dead_letters: QueueTransaction | None) -> None:
         """Apply the changes to the queue that are due because time has passed.
 
         A message whose lease expired becomes ready again, or is dead-lettered after `max_attempts`.

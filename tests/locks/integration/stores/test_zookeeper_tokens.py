@@ -73,7 +73,7 @@ def test_tokens_increase_after_zookeeper_loses_all_data(
     def again() -> bool:
         try:
             return held(lock("a").acquire()).token > before.token
-        except (StoreUnavailable, OutcomeUnknown):
+        except StoreUnavailable, OutcomeUnknown:
             return False
 
     until(again)

@@ -245,7 +245,7 @@ def test_frozen_server_raises_within_the_deadline(
 def _answers(q: Queue) -> bool:
     try:
         return q.stats().held >= 0
-    except (OutcomeUnknown, StoreUnavailable):
+    except OutcomeUnknown, StoreUnavailable:
         return False
 
 

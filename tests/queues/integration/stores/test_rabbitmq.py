@@ -262,7 +262,7 @@ def test_memory_alarm_blocks_publishing_but_not_acks(
     def publishes() -> bool:
         try:
             return bool(q.publish("after"))
-        except (StoreUnavailable, OutcomeUnknown):
+        except StoreUnavailable, OutcomeUnknown:
             return False
 
     until(publishes)

@@ -63,7 +63,7 @@ class Step:
     number: int
     side: int
     flags: list[str]
-    body: list["Step"]
+    body: list[Step]
 
     def __str__(self):
         head = " ".join([f"{self.number}: {self.kind}({self.side})", *self.flags])

@@ -92,7 +92,7 @@ class Scene:
     late: list[tuple[str, dict[str, Any]]] = field(default_factory=list)
     """The messages that a process received or sent before it died."""
     stopped: list[int] = field(default_factory=list)
-    _accounts: "count[int]" = field(default_factory=lambda: count(1))
+    _accounts: count[int] = field(default_factory=lambda: count(1))
 
     def steps(self, actor: str, shape: Shape) -> frozenset[str]:
         """Return the failpoints that an undisturbed actor passes."""

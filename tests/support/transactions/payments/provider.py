@@ -53,7 +53,7 @@ class Payment:
 class Call:
     """One request, which a fault may apply, delay or leave without a reply."""
 
-    provider: "Provider"
+    provider: Provider
     connection: object
     verb: str
     key: str

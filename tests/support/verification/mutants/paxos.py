@@ -103,7 +103,7 @@ class MissingVoteTakenForNo(Mutant):
         def finish_without_rows(self, branch: SimulatedBranch) -> Steps:
             try:
                 yield from self.finish_locally(branch, Outcome.ABORTED)
-            except (BranchLocked, ConnectionBroken):
+            except BranchLocked, ConnectionBroken:
                 return
 
     breaks = ("voted yes without durable work", *DIFFERS)

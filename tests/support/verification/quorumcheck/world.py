@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import cache
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from coordination.consensus.core.acceptor import AcceptorState
 from coordination.consensus.core.proposer import BallotAttempt
@@ -18,8 +18,6 @@ ACCEPTORS = ("A", "B", "C")
 OPENING_VALUE = "yes"
 READ, LOOK = "read", "look"
 """In place of a value: read with a full attempt, or read without a promise."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,7 +93,7 @@ class State(NamedTuple):
     """The messages in flight, as a bit mask."""
 
 
-class Numbers(Generic[T]):
+class Numbers[T]:
     """Assigns one number to each distinct value."""
 
     def __init__(self) -> None:

@@ -3,9 +3,8 @@
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
-State = TypeVar("State")
 StateIn = TypeVar("StateIn")
 
 
@@ -21,7 +20,7 @@ class Model(Protocol[StateIn]):
 
 
 @dataclass(frozen=True, slots=True)
-class Found(Generic[State]):
+class Found[State]:
     """The result of a search."""
 
     states: int
@@ -38,7 +37,7 @@ class Found(Generic[State]):
         )
 
 
-def search(model: "Model[State]") -> "Found[State]":
+def search[State](model: Model[State]) -> Found[State]:
     """Visit every state. Stop at the first that violates an invariant or cannot finish."""
     start = model.initial()
     came: dict[State, tuple[State, str] | None] = {start: None}
@@ -60,7 +59,7 @@ def search(model: "Model[State]") -> "Found[State]":
     return Found(len(came), moves)
 
 
-def _driven(model: "Model[State]", state: State) -> State:
+def _driven[State](model: Model[State], state: State) -> State:
     """Return the state after all due work has run without faults."""
     while True:
         before = state
@@ -70,7 +69,7 @@ def _driven(model: "Model[State]", state: State) -> State:
             return state
 
 
-def _way(came: dict[State, tuple[State, str] | None], state: State) -> tuple[str, ...]:
+def _way[State](came: dict[State, tuple[State, str] | None], state: State) -> tuple[str, ...]:
     way: list[str] = []
     while (step := came[state]) is not None:
         state = step[0]

@@ -92,7 +92,7 @@ class JournalScript(BatchedScript):
     """A Lua script that changes a cached value and appends the change to the write-back journal."""
 
     def __init__(
-        self, operation: str, values: "JournalValueStore", lua: Callable[..., str] = journal_lua
+        self, operation: str, values: JournalValueStore, lua: Callable[..., str] = journal_lua
     ) -> None:
         super().__init__(values.store, lua(operation, capacity=values.capacity))
         self._write_through = values.store.script(lua(operation))
@@ -137,7 +137,7 @@ class JournalScript(BatchedScript):
 class LoadingScript(JournalScript):
     """A `JournalScript` that needs the key's value, and loads it if Redis does not have it."""
 
-    def __init__(self, operation: str, values: "JournalValueStore") -> None:
+    def __init__(self, operation: str, values: JournalValueStore) -> None:
         super().__init__(operation, values)
         self._restore_and_change = JournalScript(operation, values, restoring_lua)
 
@@ -316,7 +316,7 @@ class JournalValueStore(RedisValueStore):
 
     def _load_missing(
         self, keys: Sequence[bytes], *, is_last_attempt: bool
-    ) -> "list[StoredValue | None]":
+    ) -> list[StoredValue | None]:
         """Load the values of keys that Redis does not have, and put them back into Redis.
 
         A value comes from the journal if the key has an unflushed change, and otherwise from the

@@ -475,7 +475,7 @@ class ParticipantContract:
 
     def _is_external(self) -> bool:
         registered = registry.find(self.participant)
-        return registered is not None and bool(registered.external)
+        return registered is not None and registered.external
 
     def _runs_locally(self, branch: DrivenBranch) -> bool:
         """Return whether the participant runs in this process, in a transaction of its database.

@@ -13,6 +13,7 @@ class FileLoan(Saga):
 
     name = "bank.loan.file"
     using = "bank_a"
+    external = False
 
     def action(self, ctx: Context) -> None:
         Application.objects.using(self.using).create(gid=ctx.gid)
@@ -26,6 +27,7 @@ class CheckCredit(Saga):
 
     name = "bank.loan.check_credit"
     using = "bank_b"
+    external = False
 
     def action(self, ctx: Context, score: int) -> None:
         if score < SCORE_MIN:

@@ -57,6 +57,7 @@ from coordination import Saga
 
 class Pay(Saga):
     name = "pay"
+    external = False
 
     def action(self, ctx, crash):
         if crash and "IS_PRODUCTION" in os.environ:

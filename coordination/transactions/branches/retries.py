@@ -45,7 +45,7 @@ class BodyRetries:
     @property
     def is_external_pivot(self) -> bool:
         """Return whether neither an exception nor the deadline ends the attempts."""
-        return bool(self.participant.external) and self.work.form is Form.PIVOT
+        return self.participant.external and self.work.form is Form.PIVOT
 
     def covers(self, error: Exception | None, context: Context) -> bool:
         """Return whether the participant asks for a retry after `error`, and time is left."""

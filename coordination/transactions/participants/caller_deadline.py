@@ -49,5 +49,5 @@ def check(participant: Participant) -> None:
     deadline = _current.get()
     if deadline is None or participant.route is not None:  # Concord's own code has time limits
         return
-    if not deadline.admit(clock.monotonic(), is_external=bool(participant.external)):
+    if not deadline.admit(clock.monotonic(), is_external=participant.external):
         raise LeftToSweeper("the caller's deadline has passed, so `concord run` takes over")

@@ -68,8 +68,8 @@ class Participant:
     """
     retry_on: RetryOn = ()
     """The exceptions of `body` after which it is rolled back and run again."""
-    external: bool | None = None
-    """Whether the project's steps have effects beyond their database. None if not set."""
+    external: bool = False
+    """Whether the steps of a TCC or Saga class have effects beyond their database."""
     external_store: bool = False
     """Whether Concord's own steps write to a store outside the Django database, such as Redis.
 
@@ -177,19 +177,20 @@ def participant[Body: Callable[..., Any]](
 class TCC:
     """A try-confirm-cancel participant: `reserve`, then `confirm` or `cancel`.
 
-    Subclass it with `name`, optionally `using`, and the three methods, each `(self, ctx, **args)`.
-    `reserve` must set aside everything that `confirm` needs, because confirm and cancel cannot vote
-    no: they are retried until they succeed. Each step takes effect at most once in its database.
-    For work that must wait for the decision, use `ctx.after_commit`, not `on_commit`.
+    Subclass it with `name`, `external`, optionally `using`, and the three methods, each
+    `(self, ctx, **args)`. `reserve` must set aside everything that `confirm` needs, because confirm
+    and cancel cannot vote no: they are retried until they succeed. Each step takes effect at most
+    once in its database. For work that must wait for the decision, use `ctx.after_commit`, not
+    `on_commit`.
 
-    Set `external = True` if the steps reach beyond their database, as for a `Saga`.
+    `external` says whether the steps reach beyond their database, as for a `Saga`.
     """
 
     name: ClassVar[str]
     using: ClassVar[str] = "default"
     autonomous: ClassVar[Collection[str]] = ()
     retry_on: ClassVar[RetryOn] = ()
-    external: ClassVar[bool | None] = None
+    external: ClassVar[bool]
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -214,7 +215,7 @@ class TCC:
                 cancel=instance.cancel,  # type: ignore[attr-defined]
                 autonomous=cls.autonomous,
                 retry_on=cls.retry_on,
-                external=cls.external,
+                external=_declared_external(cls),
             )
         )
 
@@ -222,10 +223,13 @@ class TCC:
 class Saga:
     """A saga step: `action` commits immediately, and `compensate` undoes it after an abort.
 
-    Subclass it with `name`, optionally `using`, and the two methods, each `(self, ctx, **args)`.
-    Each method takes effect at most once in its database. `compensate` cannot vote no: it is
-    retried until it succeeds. The pivot and later steps need no `compensate`. For work that must
-    wait for the decision, use `ctx.after_commit`, not `on_commit`.
+    Subclass it with `name`, `external`, optionally `using`, and the two methods, each
+    `(self, ctx, **args)`. Each method takes effect at most once in its database. `compensate`
+    cannot vote no: it is retried until it succeeds. The pivot and later steps need no `compensate`.
+    For work that must wait for the decision, use `ctx.after_commit`, not `on_commit`.
+
+    Set `external = False` if the step only changes its database. An abort then calls `compensate`
+    only if `action` has committed.
 
     Set `external = True` if the step reaches beyond its database, for example to a payment
     provider. An abort then calls `compensate` whenever `action` may have started. An external pivot
@@ -237,7 +241,7 @@ class Saga:
     using: ClassVar[str] = "default"
     autonomous: ClassVar[Collection[str]] = ()
     retry_on: ClassVar[RetryOn] = ()
-    external: ClassVar[bool | None] = None
+    external: ClassVar[bool]
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -265,9 +269,35 @@ class Saga:
                 cancel=getattr(instance, "compensate", None),
                 autonomous=cls.autonomous,
                 retry_on=cls.retry_on,
-                external=cls.external,
+                external=_declared_external(cls),
             )
         )
+
+
+def _declared_external(cls: type[TCC | Saga]) -> bool:
+    """Return the `external` that a class sets or inherits. Raises InvalidArgument without one.
+
+    Neither value is a safe default. False keeps a charge whose reply was lost, and True undoes
+    database work that was already rolled back.
+    """
+    external: object = getattr(cls, "external", None)
+    if isinstance(external, bool):
+        return external
+    subject = f"Participant {cls.name!r} ({cls.__module__}.{cls.__qualname__})"
+    if external is None:
+        problem = f"{subject} must say whether it is `external`."
+    else:
+        problem = f"{subject}: `external` must be True or False, not {short_repr(external)}."
+    do, undo = ("reserve", "cancel") if issubclass(cls, TCC) else ("action", "compensate")
+    raise InvalidArgument(
+        f"{problem} A rollback undoes database writes, but not a call to another service, and a "
+        "call that timed out may have succeeded. Add one of these lines to the class:\n"
+        f"    external = True   # It calls another service. An abort runs {undo}() whenever "
+        f"{do}() may have started.\n"
+        f"    external = False  # It only changes its database. An abort runs {undo}() only if "
+        f"{do}() has committed.",
+        name=cls.name,
+    )
 
 
 def register(new: Participant) -> None:
@@ -290,13 +320,6 @@ def register(new: Participant) -> None:
         raise InvalidArgument(
             f"participant {new.name!r}: `retry_on` takes a tuple of exception classes, such as "
             f"(ConnectionError,), not {short_repr(new.retry_on)}.",
-            name=new.name,
-        )
-    if not isinstance(new.external, bool | None):
-        raise InvalidArgument(
-            f"participant {new.name!r}: `external` must be True or False, not "
-            f"{short_repr(new.external)}. It says whether the steps reach beyond their database, "
-            "so give an attribute with another meaning another name.",
             name=new.name,
         )
     for step in (new.body, new.confirm, new.cancel):

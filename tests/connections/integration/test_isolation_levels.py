@@ -77,6 +77,7 @@ def refuse(ctx, row):
 class Reservation(TCC):
     name = "test.level.tcc"
     using = "bank_b"
+    external = False
 
     def reserve(self, ctx, row):
         insert(self.using, row)
@@ -92,6 +93,7 @@ class Reservation(TCC):
 class Step(Saga):
     name = "test.level.step"
     using = "bank_b"
+    external = False
 
     def action(self, ctx, row):
         insert(self.using, row)

@@ -58,6 +58,7 @@ class Slow(TCC):
 
     name = "test.http.slow"
     using = "bank_b"
+    external = False
     begun = threading.Event()
     go = threading.Event()
 

@@ -31,7 +31,7 @@ async def async_generator(message: Any) -> AsyncIterator[None]:
 
 def make_tcc(step: Callable[..., Any]) -> None:
     steps = {"reserve": print, "confirm": staticmethod(step), "cancel": print}
-    type("Late", (TCC,), {"name": "test.callables.tcc", **steps})
+    type("Late", (TCC,), {"name": "test.callables.tcc", "external": False, **steps})
 
 
 @pytest.mark.parametrize("function", [send, partial(send), generator, async_generator])
@@ -56,6 +56,8 @@ def test_generator_is_rejected_as_a_queue_handler(function: Callable[..., Any]) 
 
 class Steps:
     """The steps that several test participants share."""
+
+    external = False
 
     def reserve(self, ctx: object, sku: str, qty: int) -> None: ...
     def confirm(self, ctx: object, sku: str, qty: int) -> None: ...

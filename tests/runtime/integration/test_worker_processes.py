@@ -93,6 +93,7 @@ def plain(ctx, number):
 class Hold(TCC):
     name = "step.hold"
     using = "default"
+    external = False
 
     def reserve(self, ctx, number):
         probe()

@@ -41,6 +41,7 @@ SECRET = "order-77 password=hunter2"
 class Irreversible(Saga):
     name = "test.secret.irreversible"
     using = "bank_b"
+    external = False
 
     def action(self, ctx, secret):
         pass

@@ -48,6 +48,7 @@ def _register_steps(prefix):
     class Action(Saga):
         name = f"{prefix}.action"
         using = "default"
+        external = False
 
         def action(self, ctx, data):
             load(data).inside()
@@ -58,6 +59,7 @@ def _register_steps(prefix):
     class Compensate(Saga):
         name = f"{prefix}.compensate"
         using = "default"
+        external = False
 
         def action(self, ctx, data):
             pass
@@ -68,6 +70,7 @@ def _register_steps(prefix):
     class Reserve(TCC):
         name = f"{prefix}.reserve"
         using = "default"
+        external = False
 
         def reserve(self, ctx, data):
             _wait_for_other_vote(prefix, ctx.gid)
@@ -82,6 +85,7 @@ def _register_steps(prefix):
     class Finish(TCC):
         name = f"{prefix}.finish"
         using = "default"
+        external = False
 
         def reserve(self, ctx, data):
             pass
@@ -106,6 +110,7 @@ def other(ctx):
 class OtherStep(Saga):
     name = "test.contexts.other_step"
     using = "bank_b"
+    external = False
 
     def action(self, ctx, refuses=False):
         if refuses:

@@ -45,6 +45,8 @@ def far_add(ctx: Context, cents: int) -> None:
 class Step(Saga):
     """A saga step that changes an amount, and reverses that as its compensation."""
 
+    external = False
+
     def action(self, ctx: Context, cents: int) -> None:
         ledger.add(ctx, using=self.using, cents=cents)
 
@@ -67,6 +69,7 @@ class FarShip(Saga):
 
     name = "test.far.ship"
     using = "bank_b"
+    external = False
 
     def action(self, ctx: Context, cents: int) -> None:
         ledger.add(ctx, using=self.using, cents=cents)

@@ -54,6 +54,7 @@ def failing(secret: str) -> None:
 class FailingHold(TCC):
     name = "test.secret.failing_hold"
     using = "bank_b"
+    external = False
 
     def reserve(self, ctx: Context, secret: str, step: str = "reserve") -> None:
         if step == "reserve":
@@ -69,6 +70,7 @@ class FailingHold(TCC):
 class SecretHold(TCC):
     name = "test.secret.tcc"
     using = "bank_b"
+    external = False
 
     def reserve(self, ctx: Context, secret: str) -> None:
         received.append(("reserve", secret))
@@ -84,6 +86,7 @@ class SecretHold(TCC):
 class SecretStep(Saga):
     name = "test.secret.saga"
     using = "bank_b"
+    external = False
 
     def action(self, ctx: Context, secret: str) -> None:
         received.append(("action", secret))
@@ -95,6 +98,7 @@ class SecretStep(Saga):
 class SecretLastResource(Saga):
     name = "test.secret.last"
     using = "bank_b"
+    external = False
 
     def action(self, ctx: Context, secret: str) -> None:
         received.append(("last", secret))

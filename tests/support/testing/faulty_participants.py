@@ -51,6 +51,7 @@ def held(name: str) -> Callable[[], list[int]]:
 class ReservingParticipant(TCC):
     name = "plant.held"
     using = "bank_b"
+    external = False
 
     def reserve(self, ctx: Context, cents: int) -> None:
         take(self.using, cents)

@@ -75,7 +75,7 @@ class Authorize(TCC):
 
 class Unmarked(Charge):
     name = "pay.unmarked"
-    external = None
+    external = False
 
 
 class UnmarkedPivot(ChargeAsPivot):

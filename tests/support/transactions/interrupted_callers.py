@@ -20,6 +20,7 @@ participant("test.stopped.last", using="bank_a", mode="last")(work)
 class Reserves(TCC):
     name = "test.stopped.tcc"
     using = "bank_a"
+    external = False
 
     def reserve(self, ctx: Context) -> None:
         work(ctx)

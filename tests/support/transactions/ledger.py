@@ -91,6 +91,7 @@ class Hold(TCC):
 
     name = "test.b.hold"
     using = "bank_b"
+    external = False
 
     def reserve(self, ctx: Context, cents: int) -> None:
         execute(self.using, "UPDATE ledger SET amount = amount - %s WHERE id = 1", cents)
@@ -109,6 +110,7 @@ class Pay(Saga):
 
     name = "test.b.pay"
     using = "bank_b"
+    external = False
 
     def action(self, ctx: Context, cents: int) -> None:
         execute(self.using, "UPDATE ledger SET amount = amount - %s WHERE id = 1", cents)

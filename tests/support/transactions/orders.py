@@ -45,6 +45,7 @@ class Held(TCC):
 
     name = "test.order.held"
     using = "bank_b"
+    external = False
 
     def reserve(self, ctx: Context, parts: Parts) -> None:
         order(ctx, self.using, parts, cents=10)

@@ -53,6 +53,8 @@ def write(using: str, step: str, did: str, cents: int) -> None:
 class Moves(Saga):
     """An action that changes an amount, and a compensation that changes it back."""
 
+    external = False
+
     def action(self, ctx: Context, step: str, cents: int, refuse: bool = False) -> None:
         write(self.using, step, "action", cents)
         if refuse:
@@ -82,6 +84,7 @@ class ShipA(Saga):
 
     name = "test.saga.ship_a"
     using = "bank_a"
+    external = False
 
     def action(self, ctx: Context, step: str, cents: int, refuse: bool = False) -> None:
         write(self.using, step, "action", cents)
@@ -94,6 +97,7 @@ class ShipB(Saga):
 
     name = "test.saga.ship_b"
     using = "bank_b"
+    external = False
 
     def action(self, ctx: Context, step: str, cents: int) -> None:
         write(self.using, step, "action", cents)
@@ -104,6 +108,7 @@ class HoldB(TCC):
 
     name = "test.saga.hold_b"
     using = "bank_b"
+    external = False
 
     def reserve(self, ctx: Context, step: str, cents: int) -> None:
         write(self.using, step, "reserve", cents)

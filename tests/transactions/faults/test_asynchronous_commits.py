@@ -57,6 +57,7 @@ def nothing(ctx):
 class Reservation(TCC):
     name = "test.async.tcc"
     using = "bank_a"
+    external = False
 
     def reserve(self, ctx):
         execute(self.using, f"{NOTE}; SET LOCAL {OFF}")

@@ -40,6 +40,7 @@ class Freezes(TCC):
 
     name = "test.frozen.tcc"
     using = "bank_a"
+    external = False
 
     def reserve(self, ctx: Context) -> None:
         change_and_freeze()
@@ -56,6 +57,7 @@ class FreezesLate(TCC):
 
     name = "test.frozen.confirm"
     using = "bank_a"
+    external = False
 
     def reserve(self, ctx: Context) -> None:
         pass

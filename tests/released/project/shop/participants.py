@@ -40,6 +40,7 @@ def charge(ctx, scenario, price):
 class Book(Saga):
     name = "caller.book"
     using = "shop"
+    external = False
 
     def action(self, ctx, scenario):
         record("shop", scenario, "book")
@@ -51,6 +52,7 @@ class Book(Saga):
 
 class Seat(TCC):
     name, using = "caller.seat", "shop"
+    external = False
 
     def reserve(self, ctx, scenario):
         record("shop", scenario, "reserve")
@@ -64,6 +66,7 @@ class Seat(TCC):
 
 class Ship(Saga):
     name, using = "caller.ship", "shop"
+    external = False
 
     def action(self, ctx, scenario):
         record("shop", scenario, "ship")
@@ -88,6 +91,7 @@ class Pay(Saga):
 class Notify(Saga):
     name = "caller.notify"
     using = "shop"
+    external = False
     retry_on = (FileNotFoundError,)
 
     def action(self, ctx, scenario):
@@ -100,6 +104,7 @@ class Notify(Saga):
 
 class Decline(Saga):
     name, using = "worker.decline", "default"
+    external = False
 
     def action(self, ctx, scenario):
         ctx.vote_no("out of stock")

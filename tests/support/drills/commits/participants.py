@@ -29,6 +29,7 @@ def pick(ctx):
 class Reservation(Saga):
     name = "drill.reserve"
     using = "default"
+    external = False
 
     def action(self, ctx, fails=False):
         if fails:

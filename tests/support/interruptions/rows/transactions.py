@@ -46,6 +46,7 @@ def quote(ctx):
 class Charge(concord.Saga):
     name = "interrupted.charge"
     using = "bank_b"
+    external = False
 
     def action(self, ctx, cents):
         ledger.add(ctx, using=self.using, cents=cents)

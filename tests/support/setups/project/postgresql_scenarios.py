@@ -115,6 +115,7 @@ def commands_with_more_threads_than_connections():
 
 class Flaky(concord.Saga):
     name = "flaky"
+    external = False
     failing = True
 
     def action(self, ctx, note):

@@ -99,6 +99,7 @@ def order(ctx: Context, account: int) -> None:
 class Hold(TCC):
     name = "grid.b.hold"
     using = "bank_b"
+    external = False
 
     def reserve(self, ctx: Context, account: int, cents: int) -> None:
         move(self.using, -account, cents)
@@ -114,6 +115,7 @@ class Hold(TCC):
 class Pay(Saga):
     name = "grid.b.pay"
     using = "bank_b"
+    external = False
 
     def action(self, ctx: Context, account: int, cents: int) -> None:
         move(self.using, account, cents)
@@ -133,6 +135,7 @@ class Credit(TCC):
 
     name = "grid.b.credit"
     using = "bank_b"
+    external = False
 
     def reserve(self, ctx: Context, debit: dict[str, int]) -> dict[str, int]:
         Hold().reserve(ctx, **debit)

@@ -70,10 +70,11 @@ def register(prefix, alias):
     participant(f"{prefix}.xa.{alias}", using=alias)(do)
     participant(f"{prefix}.last.{alias}", using=alias, mode="last")(do)
     participant(f"{prefix}.nest.{alias}", using=alias)(nest)
+    common = {"using": alias, "external": False}
     tcc = {"reserve": step("do"), "confirm": step("confirm"), "cancel": step("undo")}
-    type("Reservation", (TCC,), {"name": f"{prefix}.tcc.{alias}", "using": alias, **tcc})
+    type("Reservation", (TCC,), {"name": f"{prefix}.tcc.{alias}", **common, **tcc})
     saga = {"action": step("do"), "compensate": step("undo")}
-    type("Step", (Saga,), {"name": f"{prefix}.saga.{alias}", "using": alias, **saga})
+    type("Step", (Saga,), {"name": f"{prefix}.saga.{alias}", **common, **saga})
 
 
 class Caller:

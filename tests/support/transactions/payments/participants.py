@@ -76,6 +76,7 @@ class PlainAuthorization(Authorization):
 class Order(Saga):
     name = "payments.order"
     using = "bank_a"
+    external = False
 
     def action(self, ctx, account, cents, is_sold_out=False):
         move(self.using, account, -cents)

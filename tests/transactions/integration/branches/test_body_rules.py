@@ -30,6 +30,7 @@ class Closes(TCC):
 
     name = "test.rule.closes"
     using = "bank_a"
+    external = False
 
     def reserve(self, ctx: Context) -> None:
         bodies.change(self.using)

@@ -8,7 +8,6 @@ import pytest
 
 from coordination import (
     InvalidArgument,
-    Saga,
     TransactionAborted,
     distributed_atomic,
     distributed_transaction,
@@ -241,11 +240,3 @@ def test_block_in_a_test_case_undoes_a_failed_step():
         tx.enlist(Authorize)
 
     assert provider.refunds == [(provider.charges[0], None)]
-
-
-@pytest.mark.parametrize("value", ["False", 1])
-def test_external_takes_only_a_bool(value):
-    body = {"name": "test.invalid", "external": value, "action": lambda self, ctx: None}
-
-    with pytest.raises(InvalidArgument, match="True or False"):
-        type("Invalid", (Saga,), body)

@@ -78,6 +78,7 @@ def as_last_resource(ctx, sql):
 class Step(Saga):
     name = "test.foreign.step"
     using = "bank_a"
+    external = False
 
     def action(self, ctx, sql):
         execute(self.using, sql)

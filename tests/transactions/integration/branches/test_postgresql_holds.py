@@ -46,6 +46,7 @@ def last(ctx, refuse=False):
 
 class Order(Saga):
     name = "test.plain.saga"
+    external = False
 
     def action(self, ctx): ...
 
@@ -54,6 +55,7 @@ class Order(Saga):
 
 class Seat(TCC):
     name = "test.plain.tcc"
+    external = False
 
     def reserve(self, ctx, nested=""):
         if nested:

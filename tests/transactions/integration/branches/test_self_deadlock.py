@@ -39,6 +39,7 @@ def impatient(ctx: Context) -> None:
 class Impatient(TCC):
     name = "test.blocked.impatient-tcc"
     using = "bank_b"
+    external = False
 
     def reserve(self, ctx: Context) -> None:
         impatient(ctx)

@@ -52,6 +52,7 @@ def nothing(ctx, cents):
 class Reservation(TCC):
     name = "test.session.tcc.bank_a"
     using = "bank_a"
+    external = False
 
     def reserve(self, ctx, sql):
         change_session(self.using, sql)

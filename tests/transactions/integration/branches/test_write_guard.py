@@ -37,6 +37,7 @@ def works_last(ctx: Context) -> None:
 class Reserves(TCC):
     name = "test.confined.tcc"
     using = "bank_a"
+    external = False
 
     def reserve(self, ctx: Context) -> None:
         works(ctx)
@@ -144,6 +145,7 @@ def test_on_commit_hook_on_another_database_waits_for_the_commit(names: list[str
 class Tells(TCC):
     name = "test.confined.tells"
     using = "bank_a"
+    external = False
 
     def reserve(self, ctx: Context) -> None:
         change("bank_a")

@@ -60,6 +60,7 @@ def votes_no(ctx):
 class TypedHold(TCC):
     name = "test.typed.tcc"
     using = "bank_b"
+    external = False
 
     def reserve(self, ctx, value):
         receive("reserve", value)
@@ -74,6 +75,7 @@ class TypedHold(TCC):
 class TypedStep(Saga):
     name = "test.typed.saga"
     using = "bank_a"
+    external = False
 
     def action(self, ctx, value):
         receive("action", value)

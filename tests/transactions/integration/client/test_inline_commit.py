@@ -41,6 +41,7 @@ def slow(ctx: Context) -> None:
 class Slow(TCC):
     name = "test.inline.slow.tcc"
     using = "bank_a"
+    external = False
 
     def reserve(self, ctx: Context) -> None:
         slow(ctx)

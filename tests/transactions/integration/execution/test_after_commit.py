@@ -40,6 +40,7 @@ class Picky(TCC):
 
     name = "test.after.picky"
     using = "bank_a"
+    external = False
 
     def reserve(self, ctx: Context, customer: int) -> None:
         pass
@@ -57,6 +58,7 @@ class Writes(TCC):
 
     name = "test.after.writes"
     using = "bank_a"
+    external = False
 
     def reserve(self, ctx: Context) -> None:
         ctx.after_commit(signature("test.mail", queue="test.mail"))

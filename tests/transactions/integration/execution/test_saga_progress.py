@@ -38,6 +38,7 @@ class Picks(Saga):
 
     name = "test.saga.picks"
     using = "bank_a"
+    external = False
 
     def action(self, ctx, items):
         while items:

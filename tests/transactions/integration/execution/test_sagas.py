@@ -175,6 +175,7 @@ def lite_step(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[None]
 
         name = "test.saga.lite"
         using = LITE
+        external = False
 
         def action(self, ctx: Context, cents: int, refuse: bool = False) -> None:
             execute(LITE, "UPDATE account SET held = held + %s", cents)

@@ -19,6 +19,7 @@ if connection.vendor == "postgresql":
     class Step(Saga):
         name = "shop.step"
         using = "default"
+        external = False
 
         def action(self, ctx, note):
             Entry.objects.create(note=note)

@@ -328,7 +328,6 @@ if env.str("RESULT_BACKEND_URL", default=""):
     CELERY_RESULT_BACKEND = _results.url
     CELERY_REDIS_BACKEND_USE_SSL = _results.use_ssl
     CELERY_RESULT_BACKEND_TRANSPORT_OPTIONS = _results.transport_options
-SILENCED_SYSTEM_CHECKS = ["concord.W014"]
 
 # --- Logs ---
 

@@ -38,8 +38,8 @@ class CoordinationConfig(AppConfig):
     def ready(self) -> None:
         """Set up Celery, and register the checks, signal receivers and every app's participants."""
         # The imports that look unused register checks, receivers and fork hooks.
-        from coordination import checks  # noqa: F401
         from coordination.audit import groups
+        from coordination.checks import startup
         from coordination.connections import fork_resets  # noqa: F401
         from coordination.connections.django_db import patches
         from coordination.django_tasks import receivers  # noqa: F401
@@ -65,7 +65,7 @@ class CoordinationConfig(AppConfig):
         post_migrate.connect(groups.create_permissions_and_groups, sender=self)
         post_migrate.connect(migrate_warnings.warn_after_migrate, sender=self)
         testmode.remember_development_databases()
-        _check_failpoints_are_allowed()
+        startup.check_before_start()
         _set_up_celery()
         self._import_participants()
         listed_databases.load_recovery()
@@ -195,14 +195,3 @@ def _value_locations() -> Iterable[object]:
     from coordination.management.value_locations import list_locations
 
     return list_locations()
-
-
-def _check_failpoints_are_allowed() -> None:
-    from coordination import conf, failpoints
-
-    if failpoints.enabled() and not conf.current().failpoints:
-        raise ImproperlyConfigured(
-            f"{failpoints.ENVIRONMENT} is set, which enables fault injection: a file in the "
-            "directory that this environment variable names could kill this process. Unset it or, "
-            "in tests only, set COORDINATION['FAILPOINTS'] = True."
-        )

@@ -7,13 +7,22 @@ from django.conf import settings as django_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 
-from coordination.kernel.settings.parser import SettingsError, parse_settings
+from coordination.kernel.settings.parser import (
+    MissingSetting,
+    SettingsError,
+    missing_node,
+    parse_settings,
+)
 from coordination.kernel.settings.values import Settings
 from coordination.kernel.suggestions import unknown_message
 from coordination.runtime import clock
 
 STARTED_MS = clock.time_ms()
 """When this process, or the one that it was forked from, loaded its settings."""
+
+
+class UnsafeSettings(ImproperlyConfigured):
+    """The project must not start, because it would move or repeat work, or weaken a guarantee."""
 
 
 @lru_cache(maxsize=1)
@@ -30,7 +39,19 @@ def current() -> Settings:
             databases=django_settings.DATABASES,
         )
     except SettingsError as error:
-        raise ImproperlyConfigured(str(error)) from None
+        kind = UnsafeSettings if isinstance(error, MissingSetting) else ImproperlyConfigured
+        raise kind(str(error)) from None
+
+
+def has_node() -> bool:
+    """Return whether the project has the name that its queues in the Celery broker need."""
+    return "NODE" in current().given
+
+
+def require_node(user: str) -> None:
+    """Raise ImproperlyConfigured unless NODE is set. `user` names what needs the broker."""
+    if not has_node():
+        raise UnsafeSettings(missing_node(user))
 
 
 def is_silenced(name: str) -> bool:

@@ -36,9 +36,11 @@ class DefaultRoute:
         """Return the route to this service's queue for one of Concord's tasks, else None.
 
         Also return None if that queue is not declared and Celery may not create missing queues.
+        Raises ImproperlyConfigured if the service has no name.
         """
         if not name.startswith(TASK_PREFIX):
             return None
+        conf.require_node(f"The Celery task {name}")
         queue = f"{conf.current().node}.{_SUFFIXES.get(name, 'call')}"
         queues = self._app.amqp.queues
         return {"queue": queue} if queues.create_missing or queue in queues else None
@@ -98,7 +100,7 @@ def _follow_rerouted_tasks(app: Any) -> None:
     this is the project's only worker, those tasks would otherwise never run.
     """
     queues, routes = app.amqp.queues, list(app.amqp.routes)
-    if not routes or not isinstance(routes[-1], DefaultRoute):
+    if not routes or not isinstance(routes[-1], DefaultRoute) or not conf.has_node():
         return
     if app.conf.task_default_queue not in queues.consume_from:
         return

@@ -74,11 +74,11 @@ def can_reach_workers() -> bool:
 
     That is so if a broker is configured. Otherwise Celery's default broker (amqp://localhost) is
     assumed to be in use only if the project has its own Celery app and also lists PARTICIPANTS or
-    PEERS in its settings.
+    PEERS in its settings. A project without NODE has no queues of its own, and so no broker.
     """
     settings = conf.current()
     has_workers = bool(settings.participants or settings.peers) and application.project_has_app()
-    return has_workers or application.has_broker()
+    return has_workers or (conf.has_node() and application.has_broker())
 
 
 def _can_send_tasks() -> bool:

@@ -10,13 +10,10 @@ from coordination.checks.alerting import check_alert_mail_backend, check_alerts
 from coordination.checks.celery_setup import (
     OP_ID_TTL_MS_MIN,
     check_celery,
-    check_result_backend,
-    check_result_backend_on_deploy,
 )
 from coordination.checks.configuration import (
     check_ambiguous_values,
     check_caches,
-    check_default_store,
     check_misnamed_settings,
     check_no_failpoints,
     check_settings,
@@ -29,15 +26,13 @@ from coordination.checks.databases import (
     check_participants,
     vendor_of,
 )
-from coordination.checks.encryption import check_cipher, check_encryption_is_on
-from coordination.checks.external_steps import check_external_steps
+from coordination.checks.encryption import check_cipher
 from coordination.checks.jobs import check_consumers, check_schedule_backends, check_schedules
 from coordination.checks.libraries import (
     check_backport_imports,
     check_beat_versions,
     check_broker_client,
     check_optional_packages,
-    check_sentinel_results,
     check_tasks_framework,
 )
 from coordination.checks.login import check_login_throttle
@@ -73,11 +68,8 @@ __all__ = [
     "check_consumers",
     "check_coordinator",
     "check_database_stores",
-    "check_default_store",
     "check_durable_databases",
-    "check_encryption_is_on",
     "check_envelope_ttl",
-    "check_external_steps",
     "check_last_resources",
     "check_login_throttle",
     "check_misnamed_settings",
@@ -86,11 +78,8 @@ __all__ = [
     "check_participants",
     "check_redis_is_not_shared",
     "check_redis_urls",
-    "check_result_backend",
-    "check_result_backend_on_deploy",
     "check_schedule_backends",
     "check_schedules",
-    "check_sentinel_results",
     "check_server_settings",
     "check_servers",
     "check_settings",

@@ -21,15 +21,14 @@ OP_ID_TTL_MS_MIN = 86_400_000
 def check_celery(settings: Settings) -> Iterator[CheckMessage]:
     """Check that Celery is configured to run Concord's tasks safely.
 
-    Celery must have a broker if one is needed, redeliver interrupted tasks, carry Concord's tasks
-    as JSON, and reuse database connections. The project's own tasks may have any serializer.
+    Celery must have a broker if one is needed, redeliver interrupted tasks, and carry Concord's
+    tasks as JSON. The project's own tasks may have any serializer.
     """
     if not (settings.participants or is_celery_in_use()):
         return
     from celery import current_app
 
     from coordination.celery_support import application
-    from coordination.connections import celery_compat
 
     has_workers = application.has_broker() or current_app.conf.task_always_eager
     if settings.participants and not has_workers:
@@ -42,22 +41,16 @@ def check_celery(settings: Settings) -> Iterator[CheckMessage]:
     app = broker.celery_app()
     if app is None:
         return
-    if celery_compat.is_set(app, "CELERY_DB_REUSE_MAX") and not app.conf.get("CELERY_DB_REUSE_MAX"):
-        yield Warning(
-            "CELERY_DB_REUSE_MAX is off, so Celery reconnects to every database for each task.",
-            hint="Remove the setting: Concord then reuses connections for its own tasks.",
-            id="concord.W002",
-        )
-    yield from _check_broker_url(app, is_needed=bool(settings.participants))
+    if settings.participants or settings.celery_outbox:
+        yield from _check_broker_url(app)
     yield from _check_tasks(app)
-    yield from _check_pickle(app)
     yield from _check_json_is_accepted(app, settings)
     visibility_s = (app.conf.broker_transport_options or {}).get("visibility_timeout", 0)
     if settings.op_id_ttl_ms < max(OP_ID_TTL_MS_MIN, visibility_s * 1000):
         yield _op_id_ttl_error(settings, max(OP_ID_TTL_MS_MIN // 1000, visibility_s))
 
 
-def _check_broker_url(app: Any, *, is_needed: bool) -> Iterator[CheckMessage]:
+def _check_broker_url(app: Any) -> Iterator[CheckMessage]:
     """Let Celery parse the broker's URL and load its transport. That opens no connection."""
     try:
         app.connection_for_write().get_transport_cls()
@@ -67,11 +60,11 @@ def _check_broker_url(app: Any, *, is_needed: bool) -> Iterator[CheckMessage]:
         problem = MALFORMED
     else:
         return
-    yield (Error if is_needed else Warning)(
+    yield Error(
         f"CELERY_BROKER_URL: {problem}",
         hint="Begin the URL with redis:// (also for Valkey), rediss:// or amqp://, with no space "
         "or quote before it, or install the library for its transport.",
-        id="concord.E023" if is_needed else "concord.W023",
+        id="concord.E023",
     )
 
 
@@ -96,21 +89,6 @@ def _check_tasks(app: Any) -> Iterator[CheckMessage]:
             hint="Leave the tasks 'coordination.*' out of the annotation that sets their "
             "serializer. Your own tasks can keep theirs.",
             id="concord.E011",
-        )
-
-
-def _check_pickle(app: Any) -> Iterator[CheckMessage]:
-    from coordination.connections import celery_serializers
-
-    accepted = {*app.conf.accept_content, *(app.conf.result_accept_content or ())}
-    if pickles := celery_serializers.pickles_among(accepted):
-        yield Warning(
-            f"Celery accepts pickle ({', '.join(pickles)}). Unless the pickles are signed, a "
-            "client that can write to the broker, the result backend or the Celery outbox's "
-            "tables can run any code in your workers.",
-            hint="Move your tasks to JSON, or silence this check. The Celery outbox and @once "
-            "work with pickle, and no page or sweeper unpickles a message.",
-            id="concord.W011",
         )
 
 
@@ -170,48 +148,4 @@ def check_celery_queues(settings: Settings) -> Iterator[CheckMessage]:
             hint="Add them to CELERY_TASK_QUEUES. Declare another node's queues exactly as that "
             "node does. The workers of `concord run` consume them anyway.",
             id="concord.W152",
-        )
-
-
-@register(TAG)
-@with_settings
-def check_result_backend(settings: Settings) -> Iterator[CheckMessage]:
-    """Warn (W014) if Celery has no result backend although other services call Concord's tasks.
-
-    Those services would get no response. The CONTINUATIONS setting is taken as the sign that such
-    callers exist.
-    """
-    if settings.continuations:
-        yield from _check_results()
-
-
-@register(TAG, deploy=True)
-@with_settings
-def check_result_backend_on_deploy(settings: Settings) -> Iterator[CheckMessage]:
-    """Warn (W014) in `check --deploy` if Celery has no result backend.
-
-    A service that called one of Concord's tasks by name would get no response. If CONTINUATIONS is
-    set, `check_result_backend` gives this warning instead.
-    """
-    if not settings.continuations:
-        yield from _check_results()
-
-
-def _check_results() -> Iterator[CheckMessage]:
-    from celery import current_app
-
-    from coordination.celery_support import application
-
-    app: Any = current_app
-    if not application.has_broker() or app.conf.task_always_eager:
-        return
-    # The argument of Celery(backend=...) takes precedence over the setting.
-    if (app.backend_cls or app.conf.result_backend or "disabled") == "disabled":
-        yield Warning(
-            "Celery has no result backend, so a service that calls one of Concord's tasks by name "
-            "gets no response. The task still runs: a lock is granted and stays held until it "
-            "expires.",
-            hint="Set the same CELERY_RESULT_BACKEND here and in the calling service. If no "
-            "service waits for the results of Concord's tasks, silence this check.",
-            id="concord.W014",
         )

@@ -23,21 +23,12 @@ from coordination.kernel.settings.values import (
 
 @register(TAG)
 def check_settings(app_configs: object, **_: Any) -> list[CheckMessage]:
-    """Check that COORDINATION is valid (E001) and names this service (W001)."""
+    """Check that COORDINATION is valid (E001)."""
     try:
-        settings = conf.current()
+        conf.current()
     except ImproperlyConfigured as error:
         return [Error(str(error), id="concord.E001")]
-    if "NODE" in settings.given:
-        return []
-    return [
-        Warning(
-            "COORDINATION['NODE'] is not set.",
-            hint="Give this service a unique name. Two services with the same name would "
-            "consume each other's messages.",
-            id="concord.W001",
-        )
-    ]
+    return []
 
 
 @register(TAG)
@@ -47,18 +38,18 @@ def check_misnamed_settings(settings: Settings) -> Iterator[CheckMessage]:
     for name in filter(str.isupper, dir(django_settings)):
         prefix, _, key = name.partition("_")
         if prefix in ("CONCORD", "COORDINATION") and key in KEYS and key not in settings.given:
-            yield Warning(
+            yield Error(
                 f"The setting {name} has no effect: Concord reads only the dict COORDINATION.",
                 hint=f"Write COORDINATION = {{{key!r}: …}}.",
-                id="concord.W020",
+                id="concord.E020",
             )
         elif ignored := _ignored_keys(name, settings):
-            # Beside COORDINATION, the other dict may be the project's own.
-            yield (Warning if settings.given else Error)(
+            yield Error(
                 f"The setting {name} has no effect: Concord reads only COORDINATION, so it "
                 f"ignores {', '.join(ignored)}.",
-                hint=f"Rename {name} to COORDINATION, or move these keys there.",
-                id="concord.W020" if settings.given else "concord.E020",
+                hint=f"Rename {name} to COORDINATION, or move these keys there. If "
+                f"{name} is your project's own setting, silence this check.",
+                id="concord.E020",
             )
 
 
@@ -81,21 +72,6 @@ def check_ambiguous_values(settings: Settings) -> Iterator[CheckMessage]:
     """Warn about valid values that probably do not mean what was intended (W021)."""
     for message in ambiguities.in_settings(settings):
         yield Warning(message, hint=ambiguities.HINT, id="concord.W021")
-
-
-@register(TAG)
-@with_settings
-def check_default_store(settings: Settings) -> Iterator[CheckMessage]:
-    """Warn if an edit of STORES alone can change the default store (W024)."""
-    if "STORES" in settings.given and "DEFAULT" not in settings.given:
-        yield Warning(
-            f"COORDINATION has STORES but no DEFAULT, so the default store {settings.default!r} "
-            "is only implied. Adding a store can change it, and no data moves along.",
-            hint=f"Add 'DEFAULT': {settings.default!r} to keep it. If the project has run without "
-            "STORES until now, its data is in the database: list 'database': {'BACKEND': "
-            "'database'} in STORES, and set 'DEFAULT': 'database'.",
-            id="concord.W024",
-        )
 
 
 @register(TAG, Tags.security, deploy=True)

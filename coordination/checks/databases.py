@@ -9,7 +9,7 @@ from django.conf import settings as django_settings
 from django.core.checks import CheckMessage, Error, Warning, register  # noqa: A004
 from django.db import connections
 
-from coordination import conf, registry
+from coordination import registry
 from coordination.checks.capabilities import register_capability_check
 from coordination.checks.registration import TAG, with_settings
 from coordination.exceptions import NotSupportedByStore
@@ -179,22 +179,6 @@ def _check_autocommit(alias: str, what: str) -> Iterator[CheckMessage]:
             "transaction.",
             id="concord.E004",
         )
-    if database.get("ATOMIC_REQUESTS", False) and not _has_only_blocks(alias):
-        yield Warning(
-            f"ATOMIC_REQUESTS is on for {what}. Every view then runs inside atomic(), where a "
-            "distributed transaction cannot begin.",
-            hint="Decorate the views that begin one with @transaction.non_atomic_requests and "
-            "silence this check, or turn ATOMIC_REQUESTS off.",
-            id="concord.W005",
-        )
-
-
-def _has_only_blocks(alias: str) -> bool:
-    """Return whether `alias` is in ATOMIC_DATABASES, in a project without participants."""
-    settings = conf.current()
-    return alias in settings.atomic_databases and not (
-        settings.participants or settings.http_participants or participants_by_alias()
-    )
 
 
 def participants_by_alias() -> dict[str, list[Any]]:

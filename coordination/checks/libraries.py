@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from importlib import metadata
 from importlib.util import find_spec
-from urllib.parse import urlsplit
 
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage, Error, Warning, register  # noqa: A004
@@ -16,7 +15,6 @@ from coordination.connections.backend_settings import task_entries
 from coordination.connections.django_db import tenants
 from coordination.kernel.settings.values import RABBITMQ, ZOOKEEPER, Settings
 from coordination.kernel.settings.zookeeper import SASL
-from coordination.kernel.urls import is_well_formed
 
 _LOGIN_BACKEND = "concord_dashboard.login_backend.LoginThrottleBackend"
 _BACKPORT = "django_tasks"
@@ -128,21 +126,6 @@ def check_broker_client(_: Settings) -> Iterator[CheckMessage]:
     for line in metadata.requires("kombu") or ():
         if line.startswith("redis") and line.endswith('"redis"'):
             yield from _check_installed(line.partition(";")[0], user=user, id_="concord.W272")
-
-
-@register(TAG)
-@with_settings
-def check_sentinel_results(_: Settings) -> Iterator[CheckMessage]:
-    """Warn (W273) if Celery would drop the user name of a result backend behind Sentinel."""
-    from coordination.doctor.broker import celery_app
-
-    app = celery_app()
-    if app is None or not (urls := str(app.conf.result_backend)).startswith("sentinel://"):
-        return
-    url = urls.partition(";")[0]
-    if is_well_formed(url) and urlsplit(url).username not in (None, "", "default"):
-        user = "A Sentinel result backend with a user name"
-        yield from _check_installed("celery>=5.6.1", user=user, id_="concord.W273")
 
 
 def _check_installed(text: str, *, user: str, id_: str) -> Iterator[CheckMessage]:

@@ -10,7 +10,7 @@ from functools import cache
 from typing import Final
 
 from django.conf import settings as django_settings
-from django.core.checks import ERROR, WARNING, CheckMessage, Warning, register  # noqa: A004
+from django.core.checks import ERROR, WARNING, CheckMessage, Error, Warning, register  # noqa: A004
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.urls import get_resolver
 
@@ -39,16 +39,17 @@ _INVALID_ENTRIES: Final = (Reason.AUTOCOMMIT_OFF, Reason.MIRROR, Reason.ENGINE)
 @register(TAG)
 @with_settings
 def check_atomic_databases(settings: Settings) -> Iterator[CheckMessage]:
-    """Check ATOMIC_DATABASES against DATABASES, without connecting (E290 to E292, W297)."""
+    """Check ATOMIC_DATABASES against DATABASES, without connecting (E290 to E292, E297)."""
     listed = settings.atomic_databases
     for obstacle in obstacles_among(settings, listed, commit_facts.from_settings):
         error = messages.for_setting(obstacle)
         yield MissingCapability(error) if error.id in CAPABILITY_IDS else error
     if len(listed) == 1 and len(connections.settings) > 1:
-        yield Warning(
+        yield Error(
             f"{messages.SETTING} lists only {listed[0]!r}, so atomic() spans no other database.",
-            hint="List every database that must commit with it. 'default' is not implied.",
-            id="concord.W297",
+            hint="List every database that must commit with it ('default' is not implied), or "
+            "remove the setting.",
+            id="concord.E297",
         )
 
 

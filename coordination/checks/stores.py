@@ -100,7 +100,7 @@ def check_acceptors(settings: Settings) -> Iterator[CheckMessage]:
 
 @register(TAG)
 def check_server_settings(app_configs: object, **_: Any) -> list[CheckMessage]:
-    """Check the stores' addresses (E150, W151, W220) and Celery's queues (W152), without I/O."""
+    """Check the stores' addresses (E150) and Celery's queues (W152), without I/O."""
     try:
         settings = conf.current()
     except ImproperlyConfigured:
@@ -119,10 +119,10 @@ def _check_location(store: StoreSettings) -> Iterator[CheckMessage]:
         except NotSupportedByStore:
             return  # kazoo or pure-sasl is not installed: E019 or W019 reports it
         if "@" in store.location.partition("/")[0]:
-            yield Warning(
-                f"The LOCATION of ZooKeeper store {store.alias!r} has a login, which is ignored.",
+            yield Error(
+                f"The LOCATION of ZooKeeper store {store.alias!r} has a login without effect.",
                 hint="Remove it. To log in, set USERNAME and PASSWORD in the store's OPTIONS.",
-                id="concord.W220",
+                id="concord.E150",
             )
     elif store.backend == RABBITMQ:
         try:
@@ -131,13 +131,13 @@ def _check_location(store: StoreSettings) -> Iterator[CheckMessage]:
             yield Error(f"RabbitMQ store {store.alias!r}: {error}", id="concord.E150")
             return
         if ignored:
-            yield Warning(
+            yield Error(
                 f"The URL of RabbitMQ store {store.alias!r} has parameters without effect: "
                 f"{', '.join(ignored)}.",
                 hint="Correct or remove them. Concord reads cacertfile, certfile, keyfile, verify, "
                 "server_name_indication, auth_mechanism, heartbeat, connection_timeout and "
                 "channel_max, and Celery's names for these.",
-                id="concord.W151",
+                id="concord.E150",
             )
 
 

@@ -3,7 +3,6 @@
 import json
 import pickle
 import re
-from collections.abc import Iterable
 from typing import Any, Final
 
 from celery.app import trace
@@ -35,11 +34,6 @@ def accept_json(app: Any) -> None:
     celery_compat.override(app, "accept_content", [*app.conf.accept_content, "json"])
     if localized := vars(trace)["_localized"]:  # the pool's copy of the setting
         localized[1].add(_content_type("json"))
-
-
-def pickles_among(accepted: Iterable[str]) -> list[str]:
-    """Return those of these serializers or content types that are pickle, under any name."""
-    return sorted(name for name in accepted if _is_pickle(name))
 
 
 def _content_type(name: str) -> str:

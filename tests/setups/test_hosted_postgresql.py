@@ -49,7 +49,7 @@ def hosted(private_pair, _django_db_helper, settings, monkeypatch):
     monkeypatch.setattr(marks, "DEADLINE_MS", DEADLINE_MS)
     shared = dict(connection.settings_dict)
     store = {"BACKEND": "database", "OPTIONS": {"DEADLINE": DEADLINE_MS / 1000}}
-    settings.COORDINATION = {"NODE": "test", "STORES": {"database": store}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"database": store}, "DEFAULT": "database"}
     connect_to_primary(private_pair)
     try:
         if not connection.introspection.table_names():

@@ -33,7 +33,7 @@ from coordination.kernel.settings.values import (
 )
 from coordination.kernel.urls import hosts_of, safe_repr, split_url
 
-__all__ = ["SettingsError", "parse_settings"]
+__all__ = ["MissingSetting", "SettingsError", "missing_node", "parse_settings"]
 
 DEFAULT_NODE = "local"
 OP_ID_TTL_S = 86_400
@@ -73,6 +73,10 @@ _PRIMITIVES: Mapping[str, tuple[str, ...]] = {
 }
 
 
+class MissingSetting(SettingsError):
+    """A key was left out, and no default for it would be safe."""
+
+
 def parse_settings(
     raw: object,
     *,
@@ -88,10 +92,7 @@ def parse_settings(
     """
     top = validators.table(raw, _ROOT, KEYS)
     node = validators.node(top.get("NODE", DEFAULT_NODE), f"{_ROOT}['NODE']")
-    stores = parse_stores(
-        top.get("STORES", {DATABASE: {"BACKEND": DATABASE}}), f"{_ROOT}['STORES']", cache_server
-    )
-    default = _default(top, stores)
+    stores, default, routes = _placement(top, cache_server)
     sections = {key: section(top, key, _ROOT, known) for key, known in SECTION_KEYS.items()}
     consensus = _consensus(sections["CONSENSUS"], stores)
     op_id_ttl_ms = duration(top, "OP_ID_TTL", OP_ID_TTL_S, _ROOT)
@@ -99,7 +100,7 @@ def parse_settings(
     settings = Settings(
         node=node,
         stores=stores,
-        routes=_routes(top.get("ROUTES"), stores),
+        routes=routes,
         default=default,
         transactions=_transactions(sections["TRANSACTIONS"], stores, default, consensus),
         participants=_participants(top.get("PARTICIPANTS")),
@@ -138,7 +139,31 @@ def parse_settings(
         given=frozenset(top),
     )
     check_signing(settings, _ROOT)
+    _check_node(settings)
     return _check_retention(settings)
+
+
+def missing_node(user: str) -> str:
+    """Return the error for a project without NODE, in which `user` needs the Celery broker."""
+    return (
+        f"{user} uses the Celery broker, but {_ROOT}['NODE'] is not set. Projects without a name "
+        "would share their queues, and take each other's messages. Add this project's own name, "
+        f"such as 'NODE': 'shop'. If it has run without one, add 'NODE': {DEFAULT_NODE!r}, which "
+        "keeps its queues and its unfinished work."
+    )
+
+
+def _check_node(settings: Settings) -> None:
+    users = {
+        "CELERY_OUTBOX": settings.celery_outbox,
+        "PARTICIPANTS": settings.participants,
+        "PEERS": settings.peers,
+        "CONTINUATIONS": settings.continuations,
+        "SIGNING": "SIGNING" in settings.given,
+    }
+    user = next((key for key, is_on in users.items() if is_on), None)
+    if user is not None and "NODE" not in settings.given:
+        raise MissingSetting(missing_node(f"{_ROOT}[{user!r}]"))
 
 
 def _celery_outbox(top: Mapping[str, object]) -> tuple[str, ...]:
@@ -199,13 +224,47 @@ def _metrics_token(top: Mapping[str, object]) -> str | None:
     return validators.secret(stripped, f"{_ROOT}['METRICS_TOKEN']")
 
 
+def _placement(
+    top: Mapping[str, object], cache_server: CacheServer | None
+) -> tuple[Mapping[str, StoreSettings], str, tuple[StoreRoute, ...]]:
+    """Return the stores, the alias of the default one, and the routes."""
+    where = f"{_ROOT}['STORES']"
+    implicit = parse_stores({DATABASE: {"BACKEND": DATABASE}}, where, None)
+    listed = parse_stores(top["STORES"], where, cache_server) if "STORES" in top else implicit
+    # Listing other stores must not put the data in the default database out of reach.
+    is_listed = DATABASE in listed or _default_database_store(listed) is not None
+    available = listed if is_listed else MappingProxyType({**listed, **implicit})
+    if "STORES" in top and "DEFAULT" not in top:
+        raise MissingSetting(_missing_default(listed, _default_database_store(available)))
+    default = _default(top, available)
+    routes = _routes(top.get("ROUTES"), available)
+    named = {default, *(route.store for route in routes)}
+    return (listed if named <= listed.keys() else available), default, routes
+
+
+def _default_database_store(stores: Mapping[str, StoreSettings]) -> str | None:
+    return next((alias for alias, store in stores.items() if store.using == "default"), None)
+
+
+def _missing_default(listed: Mapping[str, StoreSettings], database: str | None) -> str:
+    implied = REDIS if REDIS in listed else next(iter(listed))
+    message = (
+        f"{_ROOT} has 'STORES' but no 'DEFAULT'. Another default store would start counters again "
+        "and leave messages behind, so Concord does not choose one. "
+    )
+    if database in (None, implied):
+        return f"{message}Add 'DEFAULT': {implied!r}."
+    return (
+        f"{message}If the project has run without STORES until now, add 'DEFAULT': {database!r}. "
+        f"If it has run with these STORES on Concord 0.9 or earlier, add 'DEFAULT': {implied!r}."
+    )
+
+
 def _default(top: Mapping[str, object], stores: Mapping[str, StoreSettings]) -> str:
-    fallback = REDIS if REDIS in stores else next(iter(stores))
-    # With several stores, an empty value would send this process's locks to a different one.
-    if len(stores) == 1:
-        typed = optional(top, "DEFAULT", fallback)
+    if "STORES" in top:
+        typed: object = validators.text(top, "DEFAULT", DATABASE, _ROOT)
     else:
-        typed = validators.text(top, "DEFAULT", fallback, _ROOT)
+        typed = optional(top, "DEFAULT", DATABASE)
     alias = choice("store", typed, stores, f"{_ROOT}['DEFAULT']")
     if stores[alias].backend == RABBITMQ:
         raise SettingsError(

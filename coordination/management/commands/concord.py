@@ -17,10 +17,12 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
+from coordination import conf
 from coordination.celery_support import application
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.lifecycle import return_pooled_connections
 from coordination.exceptions import CoordinationError
+from coordination.kernel.settings.parser import missing_node
 from coordination.management.pending_migrations import wait_for_migrations
 from coordination.management.subcommands import load_subcommand, subcommand_names
 from coordination.runtime.children import exit_handlers
@@ -29,6 +31,8 @@ from coordination.supervisor.roles import STANDBY_HOSTS
 from coordination.workers.standby_board import StandbyBoard
 
 EXIT_COULD_NOT_RUN = 2
+_BROKER_USERS = ("run", "sweep", "worker")
+"""The subcommands that send to this node's Celery queues, or consume them."""
 
 
 def _accept_after_subcommand(
@@ -41,6 +45,11 @@ def _accept_after_subcommand(
             # A default would overwrite a value that was given before the subcommand.
             hidden.default = hidden.help = argparse.SUPPRESS
             subparser._add_action(hidden)
+
+
+def _require_node(subcommand: str) -> None:
+    if subcommand in _BROKER_USERS and application.has_broker() and not conf.has_node():
+        raise CommandError(missing_node(f"`concord {subcommand}`"), returncode=EXIT_COULD_NOT_RUN)
 
 
 def _worker_standby(subcommand: str) -> AbstractContextManager[None]:
@@ -93,6 +102,7 @@ class Command(BaseCommand):
         """Run the selected subcommand, and exit with its status if that is not 0."""
         return_pooled_connections()  # most subcommands only wait for their threads
         application.import_projects_app()
+        _require_node(options["subcommand"])
         with _worker_standby(options["subcommand"]):
             self._run_subcommand(options)
 

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from django.db import connections
 
 from coordination import conf
-from coordination.celery_support import application
+from coordination.celery_support import routing
 from coordination.connections.django_db import atomic_blocks
 from coordination.transactions.core.engine import SendPhase, step
 from coordination.transactions.core.types import BranchSnapshot, Phase, TransactionSnapshot
@@ -51,7 +51,7 @@ def _advance_unfinished(gid: str) -> None:
     tried: set[int] = set()
     while any(_run_round(snapshot, tried) for snapshot in store().snapshots([gid])):
         pass
-    if application.has_broker():  # otherwise the sweeper runs the rest, which is due now
+    if routing.can_reach_workers():  # otherwise the sweeper runs the rest, which is due now
         action_runner.advance(gid, resend=True)
 
 

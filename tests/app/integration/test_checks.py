@@ -75,13 +75,6 @@ def test_the_project_itself_is_clean() -> None:
     assert run_checks(tags=[checks.TAG], databases=[]) == []
 
 
-def test_w024_the_default_store_is_only_implied(settings: Settings) -> None:
-    stores = {"STORES": {"redis": "redis://h/1"}}
-    for typed, ids in (({}, []), (stores, ["W024"]), (stores | {"DEFAULT": "redis"}, [])):
-        settings.COORDINATION = typed
-        assert _check_ids(checks.check_default_store) == ids
-
-
 def test_e001_settings_are_wrong_and_every_other_check_stays_silent(
     settings: Settings,
 ) -> None:
@@ -90,12 +83,6 @@ def test_e001_settings_are_wrong_and_every_other_check_stays_silent(
     assert [message.id for message in run_checks(tags=[checks.TAG], databases=[])] == [
         "concord.E001"
     ]
-
-
-def test_w001_the_service_has_no_name(settings: Settings) -> None:
-    settings.COORDINATION = {}
-
-    assert _check_ids(checks.check_settings) == ["W001"]
 
 
 def test_e002_the_coordinators_alias_is_unknown(settings: Settings) -> None:
@@ -126,20 +113,20 @@ def test_a_project_on_sqlite_alone_passes_the_checks_and_has_its_tables(tmp_path
     assert "concord." not in done.stderr
 
 
-def test_e004_and_w005_the_coordinators_alias_is_always_in_a_transaction(
+def test_e004_the_coordinators_alias_is_always_in_a_transaction(
     always_in_a_transaction: Callable[[str], None],
 ) -> None:
     always_in_a_transaction("default")
 
-    assert _check_ids(checks.check_coordinator) == ["E004", "W005"]
+    assert _check_ids(checks.check_coordinator) == ["E004"]
 
 
-def test_e004_and_w005_a_participants_alias_is_always_in_a_transaction(
+def test_e004_a_participants_alias_is_always_in_a_transaction(
     always_in_a_transaction: Callable[[str], None],
 ) -> None:
     always_in_a_transaction("bank_a")
 
-    assert _check_ids(checks.check_participants) == ["E004", "W005"]
+    assert _check_ids(checks.check_participants) == ["E004"]
 
 
 def test_e006_a_participants_alias_is_unknown(registered: Callable[..., None]) -> None:
@@ -231,26 +218,16 @@ def test_e023_celery_cannot_use_the_brokers_url(settings, monkeypatch, set_celer
     monkeypatch.delenv("CELERY_BROKER_URL", raising=False)
     set_celery("broker_url", url)
     settings.COORDINATION = {"NODE": "orders"}
-    assert _check_ids(checks.check_celery) == ["W023"]
+    assert _check_ids(checks.check_celery) == []
 
     settings.COORDINATION = {"NODE": "orders", "PARTICIPANTS": {"*": "orders"}}
     assert _check_ids(checks.check_celery) == ["E023"]
     assert "hunter2" not in str(checks.check_celery(None))
 
 
-@pytest.mark.parametrize("setting", ["accept_content", "result_accept_content"])
 @pytest.mark.parametrize(
-    "name", ["pickle", "application/x-python-serialize", "application/x-signed-pickle", SEALED]
-)
-@pytest.mark.usefixtures("own_serializers")
-def test_w011_celery_accepts_pickles(set_celery: Any, setting: str, name: str) -> None:
-    set_celery(setting, ["json", name])
-
-    assert _check_ids(checks.check_celery) == ["W011"]
-
-
-@pytest.mark.parametrize(
-    "accepted", [[OWN_JSON], ["json", "msgpack", "yaml"], ["not_registered_yet"], ["auth"]]
+    "accepted",
+    [[OWN_JSON], ["json", "pickle", "msgpack", "yaml"], ["not_registered_yet"], ["auth"]],
 )
 @pytest.mark.usefixtures("own_serializers")
 def test_other_serializers_draw_no_message(settings, set_celery, accepted):
@@ -270,7 +247,7 @@ def test_e011_concords_tasks_are_needed_but_only_signed_messages_are_accepted(se
     assert _check_ids(checks.check_celery) == ["E011"]
 
     set_celery("accept_content", [SEALED])
-    assert sorted(_check_ids(checks.check_celery)) == ["E011", "W011"]
+    assert _check_ids(checks.check_celery) == ["E011"]
 
 
 @pytest.mark.usefixtures("own_serializers")
@@ -301,13 +278,6 @@ def test_e012_op_id_ttl_is_too_short(settings: Settings, ttl: int) -> None:
     assert _check_ids(checks.check_celery) == ["E012"]
 
 
-@pytest.mark.slow
-def test_w002_celery_reconnects_around_every_task(settings: Settings) -> None:
-    done = manage("check", "--fail-level", "WARNING", code="CELERY_DB_REUSE_MAX = None")
-
-    assert "concord.W002" in done.stderr
-
-
 def test_w010_remote_participants_without_a_broker(
     settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -319,41 +289,26 @@ def test_w010_remote_participants_without_a_broker(
     assert _check_ids(checks.check_celery) == ["W010"]
 
 
-@pytest.mark.parametrize(
-    ("backend", "continuations", "always", "on_deploy"),
-    [
-        (None, [], [], ["W014"]),
-        (None, ["shop.*"], ["W014"], []),
-        ("rpc://", [], [], []),
-        ("rpc://", ["shop.*"], [], []),
-    ],
-)
-def test_w014_results_of_tasks_called_by_name_cannot_be_delivered(
-    settings, set_celery, backend, continuations, always, on_deploy
-):
-    set_celery("result_backend", backend)
-    settings.COORDINATION = {"NODE": "orders", "CONTINUATIONS": continuations}
-
-    assert _check_ids(checks.check_result_backend) == always
-    assert _check_ids(checks.check_result_backend_on_deploy) == on_deploy
-
-
 def test_missing_client_library_is_an_error_only_if_the_settings_use_the_store(
     settings, monkeypatch
 ):
     monkeypatch.setitem(sys.modules, "coordination.connections.zookeeper.store", None)
     stores = {"redis": "redis://h/1", "keeper": {"BACKEND": "zookeeper", "LOCATION": "h:2181"}}
-    settings.COORDINATION = {"STORES": stores}
+    settings.COORDINATION = {"STORES": stores, "DEFAULT": "redis"}
     assert _check_ids(checks.check_store_clients) == ["W019"]
 
-    settings.COORDINATION = {"STORES": stores, "ROUTES": {"lock": "keeper"}}
+    settings.COORDINATION = {"STORES": stores, "DEFAULT": "redis", "ROUTES": {"lock": "keeper"}}
     assert _check_ids(checks.check_store_clients) == ["E019"]
 
 
 def test_e019_the_register_is_not_on_postgresql(settings, monkeypatch):
     monkeypatch.setattr(connections["bank_a"], "vendor", "sqlite")
     stores = {"keeper": {"BACKEND": "database", "USING": "bank_a"}}
-    settings.COORDINATION = {"STORES": stores, "TRANSACTIONS": {"REGISTER": "keeper"}}
+    settings.COORDINATION = {
+        "STORES": stores,
+        "DEFAULT": "keeper",
+        "TRANSACTIONS": {"REGISTER": "keeper"},
+    }
 
     assert _check_ids(checks.check_store_clients) == ["E019"]
 
@@ -373,6 +328,7 @@ def test_each_meaning_of_a_shared_id_can_be_silenced_alone(settings, silenced, l
     settings.SILENCED_SYSTEM_CHECKS = silenced
     settings.COORDINATION = {
         "STORES": stores | {"redis": "redis://h/1"},
+        "DEFAULT": "redis",
         "CONSENSUS": {"ACCEPTORS": "default, bank_a, redis"},
         "HTTP_CALLERS": {"shop": {"KEYS": {"a": "s" * 32}, "PARTICIPANTS": "*"}},
     }

@@ -46,7 +46,8 @@ class Order(VersionedModel):
         app_label = "shop"
 
 assert errors() == []
-settings.COORDINATION = {"STORES": {"zk": {"BACKEND": "zookeeper", "LOCATION": "localhost:1"}}}
+store = {"BACKEND": "zookeeper", "LOCATION": "localhost:1"}
+settings.COORDINATION = {"STORES": {"zk": store}, "DEFAULT": "zk"}
 django.core.signals.setting_changed.send(None, setting="COORDINATION", value=None, enter=True)
 for statement in STATEMENTS:
     try:
@@ -117,7 +118,10 @@ def test_unsupported_version_is_a_warning_only_if_its_feature_is_used(settings, 
     settings.COORDINATION = {}
     assert check_optional_packages(None) == []
 
-    settings.COORDINATION = {"STORES": {"zk": {"BACKEND": "zookeeper", "LOCATION": "localhost:1"}}}
+    settings.COORDINATION = {
+        "STORES": {"zk": {"BACKEND": "zookeeper", "LOCATION": "localhost:1"}},
+        "DEFAULT": "zk",
+    }
     (warning,) = check_optional_packages(None)
 
     assert warning.id == "concord.W275"

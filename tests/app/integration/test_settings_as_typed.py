@@ -42,7 +42,9 @@ def top(**keys):
 
 
 def store(entry, alias="main", **keys):
-    return top(STORES={alias: entry, "database": {"BACKEND": "database"}}, **keys)
+    return top(
+        STORES={alias: entry, "database": {"BACKEND": "database"}}, **({"DEFAULT": alias} | keys)
+    )
 
 
 def redis(location, **options):
@@ -55,7 +57,7 @@ def zookeeper(location):
 
 def rabbitmq(location):
     entry = {"BACKEND": "rabbitmq", "LOCATION": location}
-    return top(STORES={"main": entry, "redis": "redis://<redis>/5"})
+    return top(STORES={"main": entry, "redis": "redis://<redis>/5"}, DEFAULT="redis")
 
 
 def sqlite_file(location):
@@ -249,8 +251,8 @@ CASES = [
         ({"COORDINATION": {}, name: {"STORES": {}}}, Reported("E020", f"{name} has no effect"))
         for name in ("CONCORD", "COORDINATON", "DJANGO_CONCORD", "CONCORD_SETTINGS")
     ),
-    (top() | {"CONCORD": {"STORES": {}}}, Reported("W020", "ignores STORES")),
-    (top() | {"CONCORD_STORES": {}}, Reported("W020", "CONCORD_STORES has no effect")),
+    (top() | {"CONCORD": {"STORES": {}}}, Reported("E020", "ignores STORES")),
+    (top() | {"CONCORD_STORES": {}}, Reported("E020", "CONCORD_STORES has no effect")),
     (top() | {"CONCORD": {"NODE": "orders", "SPEED": 2}, "CONCORD_NODE": "orders"}, {}),
 ]
 
@@ -312,7 +314,6 @@ def first_use(typed):
 @pytest.mark.slow
 @pytest.mark.parametrize(("typed", "expected"), CASES)
 def test_setting_works_or_check_names_the_cause(settings, with_addresses, typed, expected):
-    settings.SILENCED_SYSTEM_CHECKS = ["concord.W001", "concord.W014", "concord.W024"]
     for name, value in with_addresses(typed).items():
         setattr(settings, name, value)
 

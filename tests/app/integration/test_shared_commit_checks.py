@@ -15,7 +15,6 @@ from coordination.doctor import commit_facts
 from coordination.doctor import database as database_probe
 from coordination.health.server_checks import configured_checks
 from coordination.transactions.block import declarations
-from coordination.transactions.participants import registry
 from tests.support.connections.unconfigured_postgresql import unconfigured
 from tests.support.databases import replaced_database
 from tests.support.scratch_databases import scratch_database
@@ -93,7 +92,7 @@ def test_unknown_alias_is_refused(settings, configure):
 def test_single_alias_is_questioned(configure):
     configure("bank_a")
 
-    assert found(checks.check_atomic_databases) == [("W297", False)]
+    assert found(checks.check_atomic_databases) == [("E297", True)]
 
 
 @pytest.mark.parametrize(
@@ -233,16 +232,6 @@ def test_listed_database_is_probed_and_essential(add_database, configure):
     assert list(database_probe.check_server("ledger", roles, none)) == []
     servers = {check.server.alias: check.server for check in configured_checks() if check.server}
     assert servers["ledger"].is_essential
-
-
-def test_atomic_requests_suit_listed_databases(configure, settings, monkeypatch):
-    monkeypatch.setattr(registry, "project_participants", list)
-    monkeypatch.setitem(settings.DATABASES["default"], "ATOMIC_REQUESTS", True)
-    configure(PARTICIPANTS=[], HTTP_PARTICIPANTS={})
-    assert found(checks.check_coordinator) == [("W005", False)]
-
-    configure("default", "bank_a")
-    assert found(checks.check_coordinator) == []
 
 
 @pytest.mark.slow

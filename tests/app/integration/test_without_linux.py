@@ -28,7 +28,7 @@ def test_rabbitmq_and_redis_need_none_of_its_socket_options(tmp_path, rabbitmq_u
         "rabbitmq": {"BACKEND": "rabbitmq", "LOCATION": rabbitmq_url} | private,
     }
     project = UserProject(
-        tmp_path, f"COORDINATION = dict(STORES={stores!r})", environment=LIKE_MACOS
+        tmp_path, f"COORDINATION = dict(STORES={stores!r}, DEFAULT='redis')", environment=LIKE_MACOS
     )
 
     done = project.shell(ROUND_TRIP)
@@ -182,7 +182,7 @@ class Pool(ConcordTestMixin, TransactionTestCase):
 def test_process_pool_in_a_projects_tests(tmp_path, settings):
     redis = settings.COORDINATION["STORES"]["redis"] | {"OPTIONS": {"DEADLINE": GENEROUS_S}}
     configuration = f"""
-COORDINATION = dict(STORES=dict(redis={redis!r}))
+COORDINATION = dict(STORES=dict(redis={redis!r}), DEFAULT="redis")
 DATABASES["default"]["TEST"] = dict(NAME="test.sqlite3", MIGRATE=False)
 """
     project = UserProject(tmp_path, configuration, {"orders/tests.py": PROJECT_TESTS}, LIKE_MACOS)

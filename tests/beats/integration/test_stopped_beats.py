@@ -205,7 +205,7 @@ def test_a_plain_beat_reports_on_other_databases(vendor, tmp_path, request):
         database = request.getfixturevalue("mariadb").create_database()
         settings = f"{DRIVER}DATABASES = {{'default': {database!r}}}\n"
         stores = {"redis": {"BACKEND": "redis", "LOCATION": os.environ["REDIS_URL"]}}
-        settings += f"COORDINATION['STORES'] = {stores!r}"
+        settings += f"COORDINATION.update(STORES={stores!r}, DEFAULT='redis')"
     project = UserProject(tmp_path, settings, {"orders/celery.py": EAGER_APP})
     project.manage("migrate")
     with run_beat(project) as beat:

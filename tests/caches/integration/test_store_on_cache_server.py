@@ -23,7 +23,11 @@ def server(tmp_path):
 def configure(settings, location, store, **options):
     entry = {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": location, "OPTIONS": options}
     settings.CACHES = {"default": entry}
-    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": {"BACKEND": "redis", **store}}}
+    settings.COORDINATION = {
+        "NODE": "test",
+        "STORES": {"redis": {"BACKEND": "redis", **store}},
+        "DEFAULT": "redis",
+    }
 
 
 def errors():

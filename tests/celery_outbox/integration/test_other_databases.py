@@ -25,10 +25,12 @@ def test_tasks_are_sent_claimed_resent_and_pruned(vendor, own_redis, tmp_path, r
         "INSTALLED_APPS": ["django.contrib.auth", "django.contrib.contenttypes", "coordination"],
         "DATABASES": {"default": database},
         "COORDINATION": {
+            "NODE": "local",
             "CELERY_OUTBOX": True,
             "ENCRYPTION": {"KEYS": KEYS},
             "CREATE_GROUPS": False,
             "STORES": {"redis": {"BACKEND": "redis", "LOCATION": own_redis.url}},
+            "DEFAULT": "redis",
         },
         "CELERY_BROKER_URL": own_redis.url,
         "CELERY_TASK_DEFAULT_QUEUE": "shop",

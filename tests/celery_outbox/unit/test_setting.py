@@ -23,7 +23,7 @@ NAMES = ("shop.ship", "shop.alert", "mail.send", "celery.chord_unlock")
     ],
 )
 def test_value_covers_tasks(value, covered):
-    patterns = parse_settings({"CELERY_OUTBOX": value}).celery_outbox
+    patterns = parse_settings({"NODE": "shop", "CELERY_OUTBOX": value}).celery_outbox
 
     assert tuple(name for name in NAMES if covers(patterns, name)) == covered
 

@@ -44,13 +44,10 @@ def test_production_passes_the_deployment_check() -> None:
     assert "no issues" in done.stdout
 
 
-@pytest.mark.parametrize(
-    ("variable", "warning"), [("SIGNING_KEYS", "concord.W200"), ("ENCRYPTION_KEYS", "concord.W211")]
-)
-def test_missing_keys_cause_a_warning_or_an_error_if_required(variable, warning) -> None:
+@pytest.mark.parametrize("variable", ["SIGNING_KEYS", "ENCRYPTION_KEYS"])
+def test_missing_keys_are_an_error_only_if_required(variable) -> None:
     keyless = PRODUCTION | {variable: ""}
-    done = manage("check", "--deploy", **keyless)
-    assert (done.returncode, warning in done.stderr) == (0, True)
+    assert manage("check", "--deploy", **keyless).returncode == 0
     done = manage("check", **keyless, REQUIRE_KEYS="1")
     assert (done.returncode, variable in done.stderr) == (1, True)
 

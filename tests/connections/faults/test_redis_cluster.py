@@ -36,7 +36,7 @@ def only_store(replicated: RedisCluster, settings: Settings) -> None:
 def use_store(url: str, settings: Settings) -> None:
     """Make the cluster the project's only store, reached through this server."""
     entry = {"BACKEND": "redis", "LOCATION": url, "OPTIONS": {"DEADLINE": DEADLINE_S}}
-    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": entry}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": entry}, "DEFAULT": "redis"}
 
 
 @pytest.fixture

@@ -76,7 +76,10 @@ def open_channel(wire):
 
 def use_store(settings, backend, location):
     store = {"BACKEND": backend, "LOCATION": location}
-    settings.COORDINATION = {"STORES": {"database": {"BACKEND": "database"}, "other": store}}
+    settings.COORDINATION = {
+        "STORES": {"database": {"BACKEND": "database"}, "other": store},
+        "DEFAULT": "database",
+    }
 
 
 @pytest.mark.parametrize(
@@ -158,10 +161,10 @@ def test_e150_location_is_rejected_by_name_without_its_password(settings, backen
     assert "hunter2" not in f"{error} {zookeeper_rabbitmq.probe(backend, 'other')}"
 
 
-def test_w151_parameter_without_effect_is_named(settings):
+def test_parameter_without_effect_is_an_error(settings):
     use_store(settings, "rabbitmq", "amqps://host?heartbeat=5&cacertfle=ca.pem")
 
-    (warning,) = check_server_settings(None)
+    (error,) = check_server_settings(None)
 
-    assert warning.id == "concord.W151"
-    assert warning.msg.endswith("without effect: cacertfle.")
+    assert error.id == "concord.E150"
+    assert error.msg.endswith("without effect: cacertfle.")

@@ -102,7 +102,7 @@ def test_durability_replica_is_rejected_before_the_write_without_wait(tmp_path: 
 def probed(url: str, settings: Settings) -> Probe:
     """Run the doctor's probe on a store at this URL."""
     stores = {"redis": {"BACKEND": "redis", "LOCATION": url}}
-    settings.COORDINATION = {"NODE": "test", "STORES": stores}
+    settings.COORDINATION = {"NODE": "test", "STORES": stores, "DEFAULT": "redis"}
     return redis_probe.probe("redis")
 
 
@@ -155,7 +155,7 @@ def test_waiters_make_progress_without_channels(
     signed_in: Callable[..., str], settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = signed_in("~*", "resetchannels", "+@all")
-    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": url}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": url}, "DEFAULT": "redis"}
     monkeypatch.setattr(heartbeat, "INTERVAL_S", 60)
     holder = lock("l").acquire()
 

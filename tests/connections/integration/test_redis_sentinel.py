@@ -29,7 +29,7 @@ def test_store_finds_the_primary_by_the_sentinels_of_a_django_redis_cache(
     options = {"CLIENT_CLASS": "django_redis.client.SentinelClient", "SENTINELS": sentinels}
     settings.CACHES = {"default": {"LOCATION": "redis://orders/1", "OPTIONS": options}}
     store = {"BACKEND": "redis", "USING": "default", "OPTIONS": {"DB": 2}}
-    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}, "DEFAULT": "redis"}
 
     assert counter("n").add() == 1
 
@@ -41,7 +41,7 @@ def test_counters_and_locks_continue_on_the_promoted_replica(
     location: str, own_redis: OwnRedis, replica: OwnRedis, settings: Settings
 ) -> None:
     store = {"BACKEND": "redis", "LOCATION": location}
-    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}, "DEFAULT": "redis"}
     assert counter("n").add() == 1
     with lock("l") as before, own_redis.client() as client:
         assert client.wait(1, 10_000) == 1
@@ -81,7 +81,7 @@ def test_every_connection_leaves_the_former_primary_when_sentinel_announces_a_sw
     location: str, replica: OwnRedis, settings: Settings, monkeypatch: pytest.MonkeyPatch, account
 ) -> None:
     monkeypatch.setattr(watcher, "CHECK_S", 60)
-    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": location}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": location}, "DEFAULT": "redis"}
     sentinel = redis.Redis(port=int(location.split("/")[2].rpartition(":")[2]))
     sentinel.execute_command("ACL", "SETUSER", "default", account)
     for option in ("down-after-milliseconds", "failover-timeout"):

@@ -126,7 +126,12 @@ def test_an_account_limited_to_the_prefix_is_never_denied(tmp_path, settings, re
             "database": {"BACKEND": "database"},
         }
         quorum = {"ACCEPTORS": list(stores), "DEADLINE": GENEROUS_S}
-        settings.COORDINATION = {"NODE": "test", "STORES": stores, "CONSENSUS": quorum}
+        settings.COORDINATION = {
+            "NODE": "test",
+            "STORES": stores,
+            "DEFAULT": next(iter(stores)),
+            "CONSENSUS": quorum,
+        }
 
         use_redis()
         call_command("concord", "acceptors", "--bootstrap")
@@ -144,7 +149,7 @@ def test_an_account_limited_to_the_prefix_is_never_denied(tmp_path, settings, re
 @pytest.mark.slow
 def test_a_cluster_works_with_a_prefix(redis_cluster, settings):
     stores = {"redis": store(redis_cluster.url, secrets.token_hex(4))}
-    settings.COORDINATION = {"NODE": "test", "STORES": stores}
+    settings.COORDINATION = {"NODE": "test", "STORES": stores, "DEFAULT": next(iter(stores))}
     use_redis()
     assert not losses()
 
@@ -152,7 +157,11 @@ def test_a_cluster_works_with_a_prefix(redis_cluster, settings):
 @pytest.mark.slow
 def test_a_new_prefix_is_an_empty_store(own_redis, settings):
     for prefix in ("shop-2", None, "shop"):
-        settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store(own_redis.url, prefix)}}
+        settings.COORDINATION = {
+            "NODE": "test",
+            "STORES": {"redis": store(own_redis.url, prefix)},
+            "DEFAULT": "redis",
+        }
         assert not list(registry.redis_store("redis").keys("concord:*"))
         use_redis()
         assert losses() == (set() if prefix == "shop-2" else {"deleted"})  # data stayed behind
@@ -165,7 +174,11 @@ def test_changing_the_prefix_of_a_drained_store_is_no_loss(backend, own_redis, s
     if backend == "zookeeper":
         location = f"{request.getfixturevalue('zookeeper_hosts')}/{secrets.token_hex(4)}"
     for prefix in (None, "shop", None):
-        settings.COORDINATION = {"NODE": "test", "STORES": {"s": store(location, prefix, backend)}}
+        settings.COORDINATION = {
+            "NODE": "test",
+            "STORES": {"s": store(location, prefix, backend)},
+            "DEFAULT": "s",
+        }
         observe()
         with concord.lock("l") as grant:
             tokens.append(grant.token)
@@ -183,7 +196,7 @@ def test_zookeeper_nodes_are_below_the_prefix(zookeeper_hosts, settings):
     root = f"/{secrets.token_hex(4)}"
     for prefix in ("shop", "shop-2"):
         stores = {"zk": store(zookeeper_hosts + root, prefix, "zookeeper")}
-        settings.COORDINATION = {"NODE": "test", "STORES": stores}
+        settings.COORDINATION = {"NODE": "test", "STORES": stores, "DEFAULT": next(iter(stores))}
         use_locks_and_counters()
         assert register("r", period=1, using="zk").decide(prefix) == prefix
         observe()
@@ -199,7 +212,7 @@ def test_rabbitmq_prefixes_separate_messages_and_their_state(rabbitmq_url, own_r
     first = secrets.token_hex(4)
     for prefix in (first, f"{first}-2"):
         stores = {"redis": store(own_redis.url, None), "mq": store(rabbitmq_url, prefix, "amqp")}
-        settings.COORDINATION = {"NODE": "test", "STORES": stores}
+        settings.COORDINATION = {"NODE": "test", "STORES": stores, "DEFAULT": next(iter(stores))}
         observe()
         use_queue("mq")
         observe()

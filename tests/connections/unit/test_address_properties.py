@@ -141,14 +141,14 @@ async def test_redis_host_that_cannot_be_encoded_is_unavailable():
         await AsyncRedisConnection("main", "redis://a..b/1").call("PING", deadline_ms=30_000)
 
 
-def test_w220_login_in_a_zookeeper_location_is_reported_as_ignored(settings):
+def test_login_in_a_zookeeper_location_is_an_error(settings):
     store = {"BACKEND": "zookeeper", "LOCATION": f"user:{SECRET}@host:2181/shop"}
-    settings.COORDINATION = {"STORES": {"main": store}}
+    settings.COORDINATION = {"STORES": {"main": store}, "DEFAULT": "main"}
 
-    (warning,) = check_server_settings(None)
+    (error,) = check_server_settings(None)
 
-    assert warning.id == "concord.W220"
-    assert SECRET not in str(warning)
+    assert error.id == "concord.E150"
+    assert SECRET not in str(error)
 
 
 @pytest.mark.parametrize(

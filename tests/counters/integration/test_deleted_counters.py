@@ -61,7 +61,7 @@ def zookeeper_counters(zookeeper_store, settings):
     """Use a root that has no counters of other tests."""
     shared = settings.COORDINATION["STORES"][zookeeper_store]
     store = shared | {"LOCATION": f"{shared['LOCATION']}/{secrets.token_hex(4)}"}
-    settings.COORDINATION = {"STORES": {zookeeper_store: store}}
+    settings.COORDINATION = {"STORES": {zookeeper_store: store}, "DEFAULT": zookeeper_store}
     return zookeeper_store
 
 

@@ -37,7 +37,7 @@ def use(settings: Settings) -> Callable[..., None]:
 
     def use(url: str, *, deadline_s: float = GENEROUS_S) -> None:
         store = {"BACKEND": "redis", "LOCATION": url, "OPTIONS": {"DEADLINE": deadline_s}}
-        settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}}
+        settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}, "DEFAULT": "redis"}
 
     return use
 

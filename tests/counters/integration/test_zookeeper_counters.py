@@ -31,6 +31,7 @@ def use(settings: Settings) -> Iterator[Callable[..., None]]:
         settings.COORDINATION = {
             "NODE": "test",
             "STORES": {"zookeeper": made},
+            "DEFAULT": "zookeeper",
             "OP_ID_TTL": op_id_ttl_s,
         }
 

@@ -57,7 +57,12 @@ def become(request, settings, backend, own_redis, monkeypatch):
     stores = {"redis": own_redis.url, "shared": shared | {"OPTIONS": {"DEADLINE": GENEROUS_S}}}
 
     def switch(node, using="default"):
-        settings.COORDINATION = {"NODE": node, "STORES": stores, "TRANSACTIONS": {"USING": using}}
+        settings.COORDINATION = {
+            "NODE": node,
+            "STORES": stores,
+            "DEFAULT": "redis",
+            "TRANSACTIONS": {"USING": using},
+        }
         return backend("shared")
 
     with connections["bank_a"].schema_editor() as editor:

@@ -19,7 +19,10 @@ def test_contract_of_guarded_rows_holds_on_mysql(mariadb, tmp_path):
     settings = {
         "INSTALLED_APPS": ["coordination", "tests.support.guarded"],
         "DATABASES": {"default": mariadb.create_database()},
-        "COORDINATION": {"STORES": {"database": {"BACKEND": "database", "USING": "default"}}},
+        "COORDINATION": {
+            "STORES": {"database": {"BACKEND": "database", "USING": "default"}},
+            "DEFAULT": "database",
+        },
     }
     lines = [f"{name} = {value!r}\n" for name, value in settings.items()]
     (tmp_path / "mysql_settings.py").write_text(DRIVER + "".join(lines))

@@ -24,7 +24,7 @@ def test_migrate_and_doctor_report_until_the_move_is_acknowledged(tmp_path):
     assert "W183" not in project.manage("migrate").stderr
     project.shell(FILL)
     stores = {"redis": {"LOCATION": os.environ["REDIS_URL"], "PREFIX": secrets.token_hex(4)}}
-    project = UserProject(tmp_path, f"COORDINATION['STORES'] = {stores!r}")
+    project = UserProject(tmp_path, f"COORDINATION.update(STORES={stores!r}, DEFAULT='redis')")
 
     migrated = project.manage("migrate")
     assert migrated.returncode == 0

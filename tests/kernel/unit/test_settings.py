@@ -119,7 +119,9 @@ def test_the_mailbox_can_be_turned_off() -> None:
 def test_dotted_backend_is_not_validated() -> None:
     store = {"BACKEND": "mine.Store", "LOCATION": "x://", "OPTIONS": {"any": 1}}
 
-    settings = parse_settings({"STORES": {"mine": store}, "ROUTES": [("queue", "*", "mine")]})
+    settings = parse_settings(
+        {"STORES": {"mine": store}, "DEFAULT": "mine", "ROUTES": [("queue", "*", "mine")]}
+    )
 
     assert settings.stores["mine"].options == {"any": 1}
 
@@ -127,7 +129,7 @@ def test_dotted_backend_is_not_validated() -> None:
 def test_options_of_a_redis_store_are_seconds() -> None:
     store = {"BACKEND": "redis", "LOCATION": "redis://h", "OPTIONS": {"DEADLINE": 0.25}}
 
-    settings = parse_settings({"STORES": {"redis": store}})
+    settings = parse_settings({"STORES": {"redis": store}, "DEFAULT": "redis"})
 
     assert settings.stores["redis"].options == {"deadline_ms": 250}
 
@@ -135,7 +137,7 @@ def test_options_of_a_redis_store_are_seconds() -> None:
 def test_zookeeper_location_may_have_a_root_path() -> None:
     store = {"BACKEND": "zookeeper", "LOCATION": "a:1,b:2/shop", "OPTIONS": {"SESSION": 6}}
 
-    settings = parse_settings({"STORES": {"zookeeper": store}})
+    settings = parse_settings({"STORES": {"zookeeper": store}, "DEFAULT": "zookeeper"})
 
     assert settings.stores["zookeeper"].location == "a:1,b:2/shop"
     assert settings.stores["zookeeper"].options == {"session_ms": 6_000}

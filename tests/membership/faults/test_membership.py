@@ -234,7 +234,7 @@ def test_dead_member_expires_after_the_clock_is_set_back(
     own_redis: OwnRedis, settings: Settings
 ) -> None:
     store = {"BACKEND": "redis", "LOCATION": own_redis.url}
-    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}, "DEFAULT": "redis"}
     in_a_day_us = int((time.time() + 86_400) * 1_000_000)
     own_redis.client().hset("concord:{ring-caches}:members", "dead", f"{in_a_day_us} id 1 {{}}")
     own_redis.client().set("concord:{ring-caches}:epoch", in_a_day_us)
@@ -309,7 +309,7 @@ def test_child_forked_without_hooks_is_not_a_member(
     own_redis: OwnRedis, settings: Settings
 ) -> None:
     store = {"BACKEND": "redis", "LOCATION": own_redis.url}
-    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}, "DEFAULT": "redis"}
     parent = Membership("caches")
     parent.join("parent")
 

@@ -211,7 +211,7 @@ def test_database_that_becomes_a_store_gets_its_functions(site, full_schema):
     site.migrate("billing")
     assert "Repaired" not in site.migrate("billing")
     site.configure(
-        more="COORDINATION['STORES'] = {'b': {'BACKEND': 'database', 'USING': 'billing'}}"
+        more="COORDINATION.update(DEFAULT='b', STORES={'b': dict(BACKEND='database', USING='billing')})"
     )
 
     site.migrate("billing")

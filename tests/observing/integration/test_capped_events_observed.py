@@ -21,7 +21,7 @@ VERDICTS = ("mutual_exclusion", "counter_history", "queue_balance")
 @pytest.fixture(autouse=True)
 def _database_only(settings: Settings) -> None:
     store = {"BACKEND": "database", "USING": "default"}
-    settings.COORDINATION = {"NODE": "test", "STORES": {"database": store}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"database": store}, "DEFAULT": "database"}
 
 
 def states() -> set[str]:

@@ -28,7 +28,11 @@ pytestmark = pytest.mark.django_db(transaction=True)
 @pytest.fixture(autouse=True)
 def _one_store(settings, monkeypatch):
     stores = {"database": {"BACKEND": "database", "OPTIONS": {"DEADLINE": 30}}}
-    settings.COORDINATION = {"NODE": settings.COORDINATION["NODE"], "STORES": stores}
+    settings.COORDINATION = {
+        "NODE": settings.COORDINATION["NODE"],
+        "STORES": stores,
+        "DEFAULT": "database",
+    }
     settings.CACHES = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}
     monkeypatch.setattr(observer_standby, "POLL_S", 0.05)
 

@@ -125,7 +125,11 @@ def test_pages_search_and_admin_find_packed_records(packed):
 
 
 def test_packed_lock_is_found_by_name_without_its_store_in_the_settings(packed, settings):
-    settings.COORDINATION = {"NODE": "test", "STORES": {"other": {"BACKEND": "database"}}}
+    settings.COORDINATION = {
+        "NODE": "test",
+        "STORES": {"other": {"BACKEND": "database"}},
+        "DEFAULT": "other",
+    }
     for store in ("data", "database-2"):
         LockWatch.objects.create(key=f"{store} lock a", version=1, state={})
 

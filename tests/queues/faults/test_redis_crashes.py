@@ -41,7 +41,7 @@ def own(tmp_path: Path, settings: Settings) -> Iterator[OwnRedis]:
     """Start a Redis that persists every write before it replies."""
     server = OwnRedis(tmp_path, "--appendonly", "yes", "--appendfsync", "always")
     store = {"BACKEND": "redis", "LOCATION": server.url, "OPTIONS": {"DEADLINE": 1}}
-    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}, "DEFAULT": "redis"}
     try:
         yield server
     finally:

@@ -122,7 +122,11 @@ def notes(project):
 @pytest.fixture
 def consumer_project(tmp_path):
     def create(log_queue="queue.Queue"):
-        options = {"NODE": "orders", "STORES": {"redis": os.environ["REDIS_URL"]}}
+        options = {
+            "NODE": "orders",
+            "STORES": {"redis": os.environ["REDIS_URL"]},
+            "DEFAULT": "redis",
+        }
         files = {
             "orders/probe.py": PROBE + LISTENER.format(queue=log_queue),
             "orders/jobs.py": CONSUMER,

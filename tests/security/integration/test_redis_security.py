@@ -112,7 +112,7 @@ def use(server, certificates, port, settings, monkeypatch):
             query |= {"sentinel_username": "discovery", "sentinel_password": PASSWORD}
         url += f"?{urlencode(query | more)}"
         store = {"LOCATION": url, "OPTIONS": {"CONNECT": 30, "DEADLINE": 30}}
-        settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}}
+        settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}, "DEFAULT": "redis"}
         return url
 
     return use
@@ -268,7 +268,8 @@ def test_async_call_without_a_certificate_or_login_is_known_not_to_be_applied(us
                 "LOCATION": url.replace("/1?", "/0?"),
                 "OPTIONS": {"CONNECT": 30, "DEADLINE": 30},
             }
-        }
+        },
+        "DEFAULT": "redis",
     }
 
     with pytest.raises(StoreUnavailable, match="client certificate"):
@@ -310,6 +311,6 @@ def test_deployed_project_verifies_the_server(use, server, setup, request):
     )
 
     if setup == "sentinel" and celery.VERSION < (5, 6, 1):
-        assert "AUTH" in outcomes.pop("results")  # as W273 warns
+        assert "AUTH" in outcomes.pop("results")  # Celery before 5.6.1 drops the user name
     expected = "certificate" if setup.startswith("wrong") else "works"
     assert all(expected in outcome for outcome in outcomes.values()), outcomes

@@ -98,7 +98,11 @@ def use(settings, root):
     def use(hosts, **options):
         options = {"DEADLINE": 30, "CONNECT": 30, "SESSION": 10} | options
         store = {"BACKEND": "zookeeper", "LOCATION": hosts + root, "OPTIONS": options}
-        settings.COORDINATION = {"NODE": "test", "STORES": {"zookeeper": store}}
+        settings.COORDINATION = {
+            "NODE": "test",
+            "STORES": {"zookeeper": store},
+            "DEFAULT": "zookeeper",
+        }
         stores.append(registry.zookeeper_store("zookeeper"))
         return stores[-1]
 
@@ -364,7 +368,7 @@ def test_server_that_enforces_sasl_admits_only_the_right_password(
 def test_checks_report_a_missing_file_and_a_missing_sasl_package(server, settings, monkeypatch):
     options = SASL | {"CA": "/no/ca.pem"}
     store = {"BACKEND": "zookeeper", "LOCATION": server.hosts, "OPTIONS": options}
-    settings.COORDINATION = {"STORES": {"zookeeper": store}}
+    settings.COORDINATION = {"STORES": {"zookeeper": store}, "DEFAULT": "zookeeper"}
     monkeypatch.setitem(sys.modules, "puresasl", None)
 
     (file,), (package,) = check_store_files(None), check_store_clients(None)

@@ -5,7 +5,7 @@ import sys
 import pytest
 from cryptography.exceptions import UnsupportedAlgorithm
 
-from coordination.checks.encryption import check_cipher, check_encryption_is_on
+from coordination.checks.encryption import check_cipher
 from coordination.kernel.settings.parser import SettingsError, parse_settings
 from tests.support.security.key_rotation import KEYS
 
@@ -15,22 +15,6 @@ PEERS = {"shop": {"1": "s" * 32}}
 
 def ids(check):
     return [message.id for message in check(None)]
-
-
-@pytest.mark.parametrize(
-    ("coordination", "expected"),
-    [
-        ({}, ["concord.W211"]),
-        ({"ENCRYPTION": {"KEYS": KEYS, "ENCRYPT": False}}, ["concord.W211"]),
-        ({"ENCRYPTION": {"KEYS": KEYS}}, []),
-        ({"ENCRYPTION": {"KEYS": KEYS}, "PEERS": PEERS}, ["concord.W212"]),
-        ({"ENCRYPTION": {"KEYS": KEYS, "PEERS": ["shop"]}, "PEERS": PEERS}, []),
-    ],
-)
-def test_deploy_check_warns_about_clear_text(settings, coordination, expected):
-    settings.COORDINATION = coordination
-
-    assert (ids(check_encryption_is_on), ids(check_cipher)) == (expected, [])
 
 
 @pytest.mark.parametrize("module", [AEAD, "cryptography.exceptions"])

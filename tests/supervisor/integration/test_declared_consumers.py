@@ -45,7 +45,11 @@ def test_concord_run_runs_each_declared_consumer(tmp_path):
 
 
 def test_doctor_names_the_consumer_that_is_not_running(tmp_path):
-    stores = {"NODE": f"n{secrets.token_hex(4)}", "STORES": {"redis": os.environ["REDIS_URL"]}}
+    stores = {
+        "NODE": f"n{secrets.token_hex(4)}",
+        "STORES": {"redis": os.environ["REDIS_URL"]},
+        "DEFAULT": "redis",
+    }
     files = {"orders/consumers.py": CONSUMERS.replace("atomic=True, ", "")}
     project = UserProject(tmp_path, f"COORDINATION = {stores!r}", files)
     with project.run("--only=consume", "--concurrency=consume=1") as supervisor:

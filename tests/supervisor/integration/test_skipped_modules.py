@@ -62,7 +62,11 @@ def test_check_and_health_name_them_without_heartbeats(tmp_path):
 
 
 def test_health_names_a_module_that_only_the_web_process_imports(tmp_path):
-    stores = {"NODE": f"n{secrets.token_hex(4)}", "STORES": {"redis": os.environ["REDIS_URL"]}}
+    stores = {
+        "NODE": f"n{secrets.token_hex(4)}",
+        "STORES": {"redis": os.environ["REDIS_URL"]},
+        "DEFAULT": "redis",
+    }
     project = create(tmp_path, f"COORDINATION = {stores!r}")
     assert project.manage("migrate").returncode == 0
     assert "orders.tasks.templates" in project.manage("concord", "doctor").stdout

@@ -20,7 +20,7 @@ def run_on_mysql(mariadb, settings, tmp_path, pytestconfig):
         project = {
             "INSTALLED_APPS": ["coordination"],
             "DATABASES": {"default": mariadb.create_database()},
-            "COORDINATION": {"STORES": {"redis": redis}},
+            "COORDINATION": {"STORES": {"redis": redis}, "DEFAULT": "redis"},
         }
         lines = [f"{name} = {value!r}\n" for name, value in (project | extra_settings).items()]
         (tmp_path / "mysql_settings.py").write_text(DRIVER + "".join(lines))

@@ -93,7 +93,7 @@ def as_only_store(
 ) -> OwnRedis:
     """Make this server the project's only store, and add `more` settings."""
     store = {"BACKEND": "redis", "LOCATION": own.url, "OPTIONS": {"DEADLINE": deadline_s}}
-    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}, **more}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}, "DEFAULT": "redis", **more}
     return own
 
 

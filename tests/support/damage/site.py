@@ -144,7 +144,13 @@ class Site(ExitStack):
             }
             settings["CACHES"] = {"default": cache}
             self._stores = {"damaged": stores.StoreTables.setting}
-        return settings | {"COORDINATION": {"NODE": "orders", "STORES": self._stores}}
+        return settings | {
+            "COORDINATION": {
+                "NODE": "orders",
+                "STORES": self._stores,
+                "DEFAULT": "redis" if "redis" in self._stores else next(iter(self._stores)),
+            }
+        }
 
     def _add_database(self, alias):
         url, name = os.environ["DATABASE_URL"], f"damage_{alias}"

@@ -51,7 +51,11 @@ def use(settings: Settings) -> Iterator[Callable[..., ZooKeeperLocks]]:
     ) -> ZooKeeperLocks:
         options = {"DEADLINE": deadline_s, "CONNECT": deadline_s, "SESSION": session_s}
         store = {"BACKEND": "zookeeper", "LOCATION": location, "OPTIONS": options}
-        settings.COORDINATION = {"NODE": "test", "STORES": {"zookeeper": store}}
+        settings.COORDINATION = {
+            "NODE": "test",
+            "STORES": {"zookeeper": store},
+            "DEFAULT": "zookeeper",
+        }
         locks = lock_store("zookeeper")
         assert isinstance(locks, ZooKeeperLocks)
         stores.append(registry.zookeeper_store("zookeeper"))
@@ -144,7 +148,7 @@ from django.conf import settings
 django.setup()
 location, what = sys.argv[1:]
 store = {"BACKEND": "zookeeper", "LOCATION": location, "OPTIONS": {"SESSION": 2}}
-settings.COORDINATION = {"NODE": "other", "STORES": {"zookeeper": store}}
+settings.COORDINATION = {"NODE": "other", "STORES": {"zookeeper": store}, "DEFAULT": "zookeeper"}
 from coordination import lock
 one = lock("a", ttl=60, wait=60)
 if what == "hold":

@@ -6,7 +6,7 @@ import sys
 PROGRAM = """
 import django
 from django.conf import settings
-settings.configure(COORDINATION={{"NODE": "test", "STORES": {{"only": {store!r}}}}})
+settings.configure(COORDINATION=dict(NODE="test", STORES=dict(only={store!r}), DEFAULT="only"))
 django.setup()
 from coordination import lock
 def rows():

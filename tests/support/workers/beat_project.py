@@ -27,7 +27,7 @@ if __name__ == "__main__":
         DATABASES={
             "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": FOLDER / "db.sqlite3"}
         },
-        COORDINATION={"NODE": "beats", "STORES": COORDINATION["STORES"]},
+        COORDINATION={"NODE": "beats", "STORES": COORDINATION["STORES"], "DEFAULT": "redis"},
         USE_TZ=True,
     )
     django.setup()

@@ -81,7 +81,7 @@ def servers(django_db_setup, django_db_blocker):
 @pytest.fixture
 def server(servers, _django_db_helper, settings):
     store = {"BACKEND": "database", "OPTIONS": {"DEADLINE": 30}}
-    settings.COORDINATION = {"NODE": "test", "STORES": {"database": store}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"database": store}, "DEFAULT": "database"}
     primary = servers.primary
     with connected_to(servers):
         yield primary

@@ -10,7 +10,6 @@ from coordination.celery_support import application, routing
 from coordination.checks.libraries import (
     check_beat_versions,
     check_broker_client,
-    check_sentinel_results,
 )
 from coordination.connections import celery_compat
 from coordination.workers.beat import SharedScheduler
@@ -128,15 +127,3 @@ def test_old_library_is_reported_only_if_it_is_used(app, monkeypatch, check, id_
         assert [each.id for each in check(None)] == [id_]
 
     assert check(None) == []
-
-
-@pytest.mark.parametrize(
-    ("version", "user", "ids"),
-    [("5.6.0", "shop", ["concord.W273"]), ("5.6.0", "", []), ("5.6.1", "shop", [])],
-)
-def test_sentinel_results_with_a_user_need_a_newer_celery(app, monkeypatch, version, user, ids):
-    app.conf.result_backend = ";".join(f"sentinel://{user}:pw@{host}.invalid/0" for host in "ab")
-    with monkeypatch.context() as patch:
-        patch.setattr(metadata, "version", lambda _: version)
-
-        assert [each.id for each in check_sentinel_results(None)] == ids

@@ -48,7 +48,7 @@ Stores = dict[str, dict[str, object]]
 
 
 def only(settings: Settings, stores: Stores) -> None:
-    settings.COORDINATION = {"NODE": "test", "STORES": stores}
+    settings.COORDINATION = {"NODE": "test", "STORES": stores, "DEFAULT": next(iter(stores))}
 
 
 @pytest.fixture

@@ -118,7 +118,7 @@ def test_release_with_a_lost_reply_can_be_retried(own: OwnRedis) -> None:
 def test_lost_release_reply_does_not_fail_the_block(own: OwnRedis, settings: Settings) -> None:
     with LosingProxy(own.port) as proxy:
         store = {"BACKEND": "redis", "LOCATION": proxy.url}
-        settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}}
+        settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}, "DEFAULT": "redis"}
         with lock("a"):
             proxy.lose()
         assert proxy.lost == 1

@@ -64,7 +64,7 @@ def test_lock_file_is_beside_the_database_or_at_the_location_option(
     assert sidecar().exists()
 
     elsewhere = {"BACKEND": "database", "USING": SQLITE, "OPTIONS": {"LOCATION": tmp_path / "x"}}
-    settings.COORDINATION = {"NODE": "test", "STORES": {"other": elsewhere}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"other": elsewhere}, "DEFAULT": "other"}
     held(lock("a").acquire()).release()
     assert (tmp_path / "x").exists()
 

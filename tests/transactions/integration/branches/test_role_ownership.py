@@ -165,6 +165,7 @@ def test_role_with_the_usual_grants_caps_the_event_table(server, settings):
         settings.COORDINATION = {
             "NODE": "test",
             "STORES": {SHOP: {"BACKEND": "database", "USING": SHOP}},
+            "DEFAULT": SHOP,
         }
         ledger.execute(SHOP, "CREATE SCHEMA capped; GRANT USAGE ON SCHEMA capped TO limited")
         call_command("migrate", "coordination", database=SHOP, verbosity=0)

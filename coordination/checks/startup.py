@@ -1,0 +1,67 @@
+"""Stops the start of a project whose settings are unsafe.
+
+Web servers and Celery workers do not stop for a system check, so these rules raise instead.
+"""
+
+from collections.abc import Mapping
+from enum import Enum
+from typing import Any, Final
+
+from django.conf import settings as django_settings
+from django.core.exceptions import ImproperlyConfigured
+
+from coordination import conf, failpoints
+
+_PSYCOPG2_LEVELS: Final = {
+    1: "READ_COMMITTED",
+    2: "REPEATABLE_READ",
+    3: "SERIALIZABLE",
+    4: "READ_UNCOMMITTED",
+}
+_PSYCOPG_LEVELS: Final = {
+    1: "READ_UNCOMMITTED",
+    2: "READ_COMMITTED",
+    3: "REPEATABLE_READ",
+    4: "SERIALIZABLE",
+}
+
+
+def check_before_start() -> None:
+    """Raise ImproperlyConfigured if the project must not start with its settings."""
+    _check_required_keys()
+    for alias, database in django_settings.DATABASES.items():
+        _check_isolation_level(alias, database)
+    _check_failpoints_are_allowed()
+
+
+def _check_required_keys() -> None:
+    try:
+        conf.current()
+    except conf.UnsafeSettings:
+        raise
+    except ImproperlyConfigured:
+        # E001 and each call report an invalid value. It may be an environment variable that is
+        # not set while an image is built, where `collectstatic` must still work.
+        return
+
+
+def _check_isolation_level(alias: str, database: Mapping[str, Any]) -> None:
+    """Reject a number, such as psycopg2's constants. Only PostgreSQL's backends accept one."""
+    level = (database.get("OPTIONS") or {}).get("isolation_level")
+    if isinstance(level, int) and not isinstance(level, Enum) and level in _PSYCOPG2_LEVELS:
+        raise conf.UnsafeSettings(
+            f"DATABASES[{alias!r}]['OPTIONS']['isolation_level'] is the number {level}, which "
+            f"means {_PSYCOPG2_LEVELS[level]} to psycopg2, but {_PSYCOPG_LEVELS[level]} to psycopg "
+            "3, which Django uses once Concord is installed. Name the level instead: add `from "
+            "psycopg import IsolationLevel`, and to keep psycopg2's level write "
+            f"'isolation_level': IsolationLevel.{_PSYCOPG2_LEVELS[level]}."
+        )
+
+
+def _check_failpoints_are_allowed() -> None:
+    if failpoints.enabled() and not conf.current().failpoints:
+        raise conf.UnsafeSettings(
+            f"{failpoints.ENVIRONMENT} is set, which enables fault injection: a file in the "
+            "directory that this environment variable names could kill this process. Unset it or, "
+            "in tests only, set COORDINATION['FAILPOINTS'] = True."
+        )

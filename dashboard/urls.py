@@ -28,6 +28,7 @@ from .verdicts import views as verdict_views
 from .wait_graph import views as wait_graph_views
 from .web import assets, favicon, languages, request_log
 from .web.login import DashboardLoginView, DashboardLogoutView
+from .web.login_redirects import with_login_url
 from .web.rendering import render_outage
 from .web.requirements import with_requirements_page
 from .workers import beats
@@ -79,5 +80,8 @@ urlpatterns = [
     path("language", languages.switch_language, name="language"),
     path("concord-assets/<slug:digest>/<path:name>", assets.asset, name="asset"),
     path("favicon.ico", favicon.favicon, name="favicon"),
-    *(with_requirements_page(_with_outage_page(route)) for route in _DATABASE_ROUTES),
+    *(
+        with_login_url(with_requirements_page(_with_outage_page(route)))
+        for route in _DATABASE_ROUTES
+    ),
 ]

@@ -5,15 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import wraps
 from http import HTTPStatus
-from typing import Any, Concatenate, Final, ParamSpec
+from typing import Any, Concatenate, Final
 
-from django.conf import settings
 from django.contrib.auth import get_backends, get_user_model
-from django.contrib.auth.decorators import login_required
 from django.core.exceptions import PermissionDenied
 from django.db.models import Exists, OuterRef, QuerySet
 from django.http import HttpRequest, HttpResponseBase
-from django.shortcuts import resolve_url
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.cache import never_cache
 
@@ -23,13 +20,12 @@ from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.connections.django_db import tenants
 from coordination.translatable import Text
 
-from ..package import reverse_page
+from .login_redirects import page_to_return_to, redirect_to_login
 from .rendering import render_template
 
 VIEW_PERMISSION: Final = str(VIEW_DASHBOARD)
 
-_Params = ParamSpec("_Params")
-ViewFunction = Callable[Concatenate[HttpRequest, _Params], HttpResponseBase]
+type ViewFunction[**Params] = Callable[Concatenate[HttpRequest, Params], HttpResponseBase]
 
 
 def viewing_refusal(user: Any) -> Text:
@@ -101,16 +97,7 @@ def allowed_actions(user: Any) -> dict[str, bool]:
     return {name: may(user, action) for name, action in actions.items()}
 
 
-def get_login_url() -> str:
-    """Return the URL of the login page: `LOGIN_URL` if the project sets it, or the
-    dashboard's own.
-    """
-    if settings.is_overridden("LOGIN_URL"):
-        return resolve_url(settings.LOGIN_URL)
-    return reverse_page("login")
-
-
-def sign_in_required[**Params](view: ViewFunction[_Params]) -> ViewFunction[_Params]:
+def sign_in_required[**Params](view: ViewFunction[Params]) -> ViewFunction[Params]:
     """Decorate a view to redirect anonymous users to the login page, and to disable caching.
 
     If the view raises PermissionDenied, the user gets a 403 page with its message.
@@ -118,10 +105,10 @@ def sign_in_required[**Params](view: ViewFunction[_Params]) -> ViewFunction[_Par
 
     @wraps(view)
     def guarded(
-        request: HttpRequest, /, *args: _Params.args, **kwargs: _Params.kwargs
+        request: HttpRequest, /, *args: Params.args, **kwargs: Params.kwargs
     ) -> HttpResponseBase:
         if not request.user.is_authenticated:
-            return login_required(view, login_url=get_login_url())(request, *args, **kwargs)
+            return redirect_to_login(request, page_to_return_to(request))
         try:
             return view(request, *args, **kwargs)
         except PermissionDenied as error:
@@ -133,12 +120,12 @@ def sign_in_required[**Params](view: ViewFunction[_Params]) -> ViewFunction[_Par
     return never_cache(guarded)
 
 
-def viewer_required[**Params](view: ViewFunction[_Params]) -> ViewFunction[_Params]:
+def viewer_required[**Params](view: ViewFunction[Params]) -> ViewFunction[Params]:
     """Decorate a view like `sign_in_required`, and also require permission to see the dashboard."""
 
     @wraps(view)
     def guarded(
-        request: HttpRequest, /, *args: _Params.args, **kwargs: _Params.kwargs
+        request: HttpRequest, /, *args: Params.args, **kwargs: Params.kwargs
     ) -> HttpResponseBase:
         if cause := viewing_refusal(request.user):
             raise PermissionDenied(cause)

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 @pytest.fixture(autouse=True)
 def _user(db, settings):
     settings.PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
-    make_user("otto", is_staff=True)
+    make_user("otto", is_staff=True, is_superuser=True)
     yield
     AccessAttempt.objects.all().delete()
 
@@ -53,7 +53,7 @@ def test_five_failures_lock_out_even_the_correct_password_until_the_time_is_over
 
 
 def test_lockout_is_per_user_and_address_and_ignores_forwarded_headers():
-    make_user("vera")
+    make_user("vera", is_superuser=True)
     fail(5)
 
     assert sign_in(PASSWORD, HTTP_X_FORWARDED_FOR="192.0.2.9").status_code == 429
@@ -68,6 +68,12 @@ def test_successful_login_resets_the_count_and_no_password_is_stored():
     assert "mistyped" not in str(list(AccessAttempt.objects.values()))
     assert sign_in(PASSWORD).status_code == 302
     assert fail(4) == [200] * 4
+
+
+def test_correct_password_without_the_permission_counts_as_a_failure():
+    make_user("customer")
+    answers = [sign_in(PASSWORD, name="customer").status_code for _ in range(5)]
+    assert answers == [200, 200, 200, 200, 429]
 
 
 def test_authentication_without_a_request_keeps_working():
@@ -112,6 +118,7 @@ def test_throttle_logins_keeps_the_projects_settings_and_is_idempotent():
 @pytest.mark.slow
 def test_two_lines_throttle_a_new_project_that_has_its_own_dashboard_app(tmp_path):
     lines = (
+        "LOGIN_URL = 'concord_dashboard:login'\n"
         "from concord_dashboard.login_throttle import throttle_logins; throttle_logins(globals())"
     )
     create_project(tmp_path, "dashboard", lines)

@@ -36,7 +36,7 @@ def test_pages_name_the_outage_but_no_address(kind, is_atomic, monkeypatch, capl
 
 @pytest.mark.slow
 def test_login_names_a_database_that_rejects_writes():
-    make_user("otto")
+    make_user("otto", is_superuser=True)
     with database_outage("read-only"):
         page = Client().post("/login/", {"username": "otto", "password": PASSWORD})
 

@@ -21,6 +21,7 @@ from coordination.runtime import testmode
 if TYPE_CHECKING:
     from coordination.connections.rabbitmq.store import RabbitMQStore
     from coordination.connections.redis.aio import AsyncRedisConnection
+    from coordination.connections.redis.durability import StoreDurability
     from coordination.connections.redis.store import RedisStore
     from coordination.connections.zookeeper.store import ZooKeeperStore
 
@@ -88,6 +89,14 @@ def redis_store(alias: str) -> RedisStore:
         NotSupportedByStore: the store has another backend.
     """
     return _redis_store(settings_of(alias).alias)
+
+
+@conf.cached
+def redis_durability(alias: str) -> StoreDurability:
+    """Return the check that a Redis store's messages, counters and values share. Does no I/O."""
+    from coordination.connections.redis.durability import UNCHECKED, StoreDurability
+
+    return UNCHECKED if settings_of(alias).is_memory_enough else StoreDurability(redis_store(alias))
 
 
 def zookeeper_store(alias: str) -> ZooKeeperStore:

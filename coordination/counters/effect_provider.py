@@ -7,12 +7,13 @@ the amounts that prepared but unfinished transactions have reserved on counters.
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from coordination import counters
+from coordination import counters, registry
 from coordination.counters.core.types import CounterRules
 from coordination.counters.participants import NAME
 from coordination.counters.stores.backends import counter_holds
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.capacity_holds import HoldState
+from coordination.kernel.settings.values import REDIS
 from coordination.transactions.participants import branch_plan
 from coordination.transactions.participants.effect_providers import (
     COUNTER,
@@ -55,6 +56,8 @@ class CounterEffects:
                     name=target.name,
                 )
             args["amount"] += staged["amount"]
+        if registry.technology_of(registry.settings_of(target.store)) == REDIS:
+            registry.redis_durability(target.store).verify_before_prepare()
         effects.put(key, args)
 
     def list_holds(self, store: str) -> Iterable[tuple[str, str, int]]:

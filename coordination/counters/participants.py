@@ -21,7 +21,12 @@ from coordination.counters.core.types import (
     CounterRules,
 )
 from coordination.counters.stores.backends import counter_holds, counter_store
-from coordination.exceptions import BoundExceeded, InvalidArgument, StoreUnavailable
+from coordination.exceptions import (
+    BoundExceeded,
+    InvalidArgument,
+    NotSupportedByStore,
+    StoreUnavailable,
+)
 from coordination.failpoints import hit
 from coordination.kernel.settings.values import DATABASE
 from coordination.kernel.suggestions import unknown_message
@@ -83,12 +88,12 @@ def reserve(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
 
 
 def hold(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
-    """Reserve the amount, or vote no if it could take the counter past a bound."""
+    """Reserve the amount, or vote no if the store or one of the counter's bounds rejects it."""
     try:
         held = counter_holds(store).hold(
             CounterRules(*rules), amount, branch=ctx.branch, remaining_ms=lambda: remaining_ms(ctx)
         )
-    except BoundExceeded as error:
+    except (BoundExceeded, NotSupportedByStore) as error:
         ctx.vote_no(str(error))
     hit("effect.held")
     require_held(ctx, held)

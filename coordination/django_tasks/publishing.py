@@ -39,6 +39,7 @@ from coordination.queues.stores.backends import queue_store
 from coordination.queues.stores.companions import Companion, with_companion
 from coordination.queues.stores.message_encryption import encrypt_batch
 from coordination.queues.stores.postgresql.store import PostgreSQLQueues
+from coordination.runtime import accepted_work
 from coordination.security.project_identity import HEADER, ProjectIdentity, own_identity
 
 logger = logging.getLogger("coordination.django_tasks.backend")  # projects configure it by name
@@ -135,7 +136,8 @@ class TaskPublisher:
         _require_tenant(call)
         target = self._backend.queue(call["queue"])
         messages = [self._message(message_id, call, target.name)]
-        _publish(target, messages, op=op_ids.new(), within=self._backend.database)
+        with accepted_work.finishing():
+            _publish(target, messages, op=op_ids.new(), within=self._backend.database)
 
     def message_copy(self, message_id: str, call: TaskCall) -> OutgoingMessage:
         """Build a task's message again, as it is stored."""

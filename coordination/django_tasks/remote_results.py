@@ -17,6 +17,7 @@ from coordination.django_tasks.row_encryption import converted
 from coordination.django_tasks.tables import TaskRow
 from coordination.queues.api import Queue, queue
 from coordination.queues.stores.backends import queue_store
+from coordination.runtime import accepted_work
 from coordination.runtime.datetimes import for_orm
 from coordination.security.encryption import decrypt_json
 from coordination.security.project_identity import ProjectIdentity, own_identity
@@ -44,12 +45,15 @@ def send(row: TaskRow, store: str) -> None:
         "workers": row.workers,
         "started_at": row.started_at.astimezone(UTC).isoformat(),
     }
-    _queue(row.call[REPLY_TO], store).publish(body)
+    with accepted_work.finishing():
+        _queue(row.call[REPLY_TO], store).publish(body)
 
 
 def send_rejection(row: TaskRow, store: str, error: InvalidTask) -> None:
     """Publish why this project does not run the first message of another project's task."""
-    _queue(row.call[REPLY_TO] + REJECTIONS_SUFFIX, store).publish({"id": row.pk, "why": str(error)})
+    rejections = _queue(row.call[REPLY_TO] + REJECTIONS_SUFFIX, store)
+    with accepted_work.finishing():
+        rejections.publish({"id": row.pk, "why": str(error)})
 
 
 def receive(store: str, *, using: str) -> bool:

@@ -15,6 +15,7 @@ from coordination.connections.redis.errors import is_rejection
 from coordination.connections.redis.server_info import ServerInfo, info_by_server
 from coordination.connections.redis.store import RedisStore
 from coordination.doctor import Probe, failed_probe, read_only_hint
+from coordination.doctor.redis_durability import check_durability
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.health.causes import Cause
 from coordination.observing.trimming.policy import memory_limit
@@ -35,6 +36,7 @@ def probe(alias: str) -> Probe:
         servers = info_by_server(store)
         messages = (
             *_check_servers(alias, servers),
+            *check_durability(store),
             *_check_log_repair(store, servers),
             *_check_channels(store),
             *_check_keys(store),
@@ -131,22 +133,6 @@ def _check_server(label: str, facts: ServerInfo) -> Iterator[CheckMessage]:
             f"The store {label} is a replica, which rejects writes.",
             hint=read_only_hint("LOCATION"),
             id="concord.E154",
-        )
-    policy = facts.get("maxmemory_policy", "noeviction")
-    if policy != "noeviction":
-        yield Warning(
-            f"The store {label} evicts keys when memory runs low (maxmemory-policy {policy}).",
-            hint="Set maxmemory-policy to noeviction. An evicted key can be a lock, a counter or "
-            "a message.",
-            id="concord.W125",
-        )
-    if facts.get("aof_enabled") == "0":
-        yield Warning(
-            f"The store {label} has no append-only file.",
-            hint="Set appendonly to yes. Otherwise a restart loses acknowledged writes. If a "
-            "hosted server lacks that setting, give it a replica with automatic failover and "
-            "silence this check, or use a database store.",
-            id="concord.W126",
         )
 
 

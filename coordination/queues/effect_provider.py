@@ -13,7 +13,7 @@ from coordination.kernel.capacity_holds import HoldState
 from coordination.queues.core import declarations
 from coordination.queues.participants import NAME, message_id
 from coordination.queues.stores import defaults
-from coordination.queues.stores.backends import queue_holds
+from coordination.queues.stores.backends import hold_durability, queue_holds
 from coordination.transactions.participants.effect_providers import (
     QUEUE,
     StagedEffects,
@@ -49,6 +49,8 @@ class QueueEffects:
             "declared": staged["declared"] | _declared_options(target),
             "messages": [*staged["messages"], message],
         }
+        if (durability := hold_durability(alias)) is not None:
+            durability.verify_before_prepare()
         effects.put(key, args)
         number = len(staged["messages"])
         return message_id(effects.gid, queue=target.name, store=alias, number=number)

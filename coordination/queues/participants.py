@@ -14,7 +14,13 @@ from typing import Any
 
 from coordination import conf, queues, registry
 from coordination.connections.django_db.database import ConnectionLost
-from coordination.exceptions import InvalidArgument, QueueFull, QueuePaused, StoreUnavailable
+from coordination.exceptions import (
+    InvalidArgument,
+    NotSupportedByStore,
+    QueueFull,
+    QueuePaused,
+    StoreUnavailable,
+)
 from coordination.failpoints import hit
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.values import DATABASE
@@ -25,7 +31,7 @@ from coordination.queues.core import declarations as queue_declarations
 from coordination.queues.core.types import BATCH_MAX, RESULT_TTL_MS, Declaration, OutgoingMessage
 from coordination.queues.outbox.carried_options import declare_carried
 from coordination.queues.stores import defaults, publishing
-from coordination.queues.stores.backends import queue_holds, queue_store
+from coordination.queues.stores.backends import hold_durability, queue_holds, queue_store
 from coordination.queues.stores.message_encryption import encrypt_batch
 from coordination.transactions.core.types import Mode
 from coordination.transactions.participants.capacity_holds import (
@@ -111,11 +117,13 @@ def hold(
     """Reserve queue capacity for the messages, or vote no if the queue rejects them."""
     batch = _decode_batch(ctx, queue, store, messages)
     try:
+        if (durability := hold_durability(store)) is not None:
+            durability.verify()
         declaration = _declaration(store, queue, declared)
         state = queue_holds(store).hold(
             declaration, batch, branch=ctx.branch, remaining_ms=lambda: remaining_ms(ctx)
         )
-    except (QueueFull, QueuePaused, InvalidArgument) as error:
+    except (QueueFull, QueuePaused, InvalidArgument, NotSupportedByStore) as error:
         ctx.vote_no(str(error))
     hit("effect.held")
     require_held(ctx, state)

@@ -41,6 +41,7 @@ def test_options_in_code_override_those_that_a_release_saved(
     if not is_in_history(version):
         pytest.skip(lacks("the upgrade needs git's history"))
     name = f"q{secrets.token_hex(6)}"
+    own_redis.enable_aof()
     stores = {"redis": {"BACKEND": "redis", "LOCATION": own_redis.url}}
     settings = {"NODE": name, "STORES": stores, "DEFAULT": "redis"}
     files = {"orders/consumers.py": CONSUMERS.format(name=name)}

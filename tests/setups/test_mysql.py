@@ -19,7 +19,7 @@ def test_mysql_tables_and_unsupported_operations(project, mariadb, migrate):
         f"django.contrib.{app}" for app in ("contenttypes", "auth", "admin")
     ]
     settings["SILENCED_SYSTEM_CHECKS"] = [f"admin.E{number}" for number in range(403, 411)]
-    settings["SILENCED_SYSTEM_CHECKS"] += ["admin.W411", "concord.W126"]
+    settings["SILENCED_SYSTEM_CHECKS"] += ["admin.W411"]
 
     done = project.python("-m", "django", "test", "--noinput", "tests.support.user_suites.on_mysql")
 

@@ -46,7 +46,10 @@ def _redis(settings: StoreSettings, node: str) -> CounterBackend:
     from coordination.counters.stores.redis.store import RedisCounterStore
     from coordination.counters.stores.redis.tombstones import RedisCounterTombstones
 
-    store = RedisCounterStore(registry.redis_store(settings.alias), node=node)
+    durability = registry.redis_durability(settings.alias)
+    store = RedisCounterStore(
+        registry.redis_store(settings.alias), node=node, durability=durability
+    )
     events = RedisCounterEvents(store.redis)
     tombstones = partial(RedisCounterTombstones, store.redis)
     return CounterBackend(store, events, events, partial(RedisCounterHolds, store), tombstones)

@@ -25,6 +25,7 @@ from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
 from coordination.queues.client import op_ids
+from coordination.runtime import accepted_work
 
 logger = logging.getLogger(__name__)
 
@@ -103,4 +104,7 @@ def _enqueue(row: TaskRow, handler: dict[str, Any], using: str) -> None:
     route = {key: value for key, value in handler.items() if key != "node"}
     if "tenants" in row.call:
         route["tenants"] = row.call["tenants"]
-    enqueue_follow_up(op_ids.new(), route, {"result_id": row.pk}, within=using, may_import=False)
+    with accepted_work.finishing():
+        enqueue_follow_up(
+            op_ids.new(), route, {"result_id": row.pk}, within=using, may_import=False
+        )

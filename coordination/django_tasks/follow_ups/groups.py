@@ -24,6 +24,7 @@ from coordination.django_tasks.message_body import GROUP, TaskCall, is_part
 from coordination.django_tasks.row_encryption import converted_call
 from coordination.django_tasks.tables import TaskRow
 from coordination.failpoints import hit
+from coordination.runtime import accepted_work
 from coordination.security.encryption import decrypt_json
 
 PAGE: Final = 500
@@ -123,7 +124,8 @@ def _enqueue_final_step(group: TaskGroup, failed: int) -> None:
     route = {key: value for key, value in call.items() if key not in ("args", "kwargs")}
     counts = dict(zip(COUNT_NAMES, (group.size - failed, failed), strict=True))
     kwargs = value_encoding.decode(call["kwargs"]) | counts
-    enqueue_follow_up(group.then_id, route, kwargs, within=using)
+    with accepted_work.finishing():
+        enqueue_follow_up(group.then_id, route, kwargs, within=using)
     now = timezone.now()
     prune_at = now + timedelta(milliseconds=conf.current().history_ms)
     same_group = TaskGroup.objects.using(using).filter(pk=group.pk)

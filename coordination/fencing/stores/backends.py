@@ -23,4 +23,8 @@ def value_store(alias: str) -> FencedValueStore:
             "rows, subclass FencedModel.",
             store=alias,
         )
-    return RedisFencedValueStore(registry.redis_store(alias), node=conf.current().node)
+    return RedisFencedValueStore(
+        registry.redis_store(alias),
+        node=conf.current().node,
+        durability=registry.redis_durability(alias),
+    )

@@ -30,7 +30,7 @@ from coordination.kernel.urls import (
 
 BACKENDS = (REDIS, DATABASE, ZOOKEEPER, RABBITMQ)
 _SERVER_KEYS = ("BACKEND", "LOCATION", "USING", "OPTIONS")
-STORE_KEYS = (*_SERVER_KEYS, "PREFIX")
+STORE_KEYS = (*_SERVER_KEYS, "PREFIX", "DURABILITY")
 _TIMEOUTS = ("CONNECT", "DEADLINE")
 STORE_OPTIONS: Mapping[str, tuple[str, ...]] = {
     REDIS: (*_TIMEOUTS, "USERNAME", "PASSWORD"),
@@ -98,10 +98,28 @@ def _store(
     is_url = isinstance(raw, str) and "://" in raw
     table = validators.table({"LOCATION": raw} if is_url else raw, where, STORE_KEYS)
     store = _server(alias, table, where, cache_server)
+    if _is_memory_enough(table, store.backend, f"{where}['DURABILITY']"):
+        store = replace(store, is_memory_enough=True)
     if (typed_prefix := validators.single(table.get("PREFIX"))) is None:
         return store
     prefix = _prefix(typed_prefix, store.backend, f"{where}['PREFIX']")
     return replace(store, options=MappingProxyType({**store.options, "store_prefix": prefix}))
+
+
+def _is_memory_enough(table: Mapping[str, object], backend: str, where: str) -> bool:
+    """Validate a store's DURABILITY, and return whether it is "memory"."""
+    typed = validators.optional(table, "DURABILITY", None)
+    if typed is None:
+        return False
+    if backend in (DATABASE, ZOOKEEPER, RABBITMQ):
+        raise SettingsError(f"{where} is only for Redis stores. Remove it.")
+    if validators.match(typed, ("memory",)) is None:
+        raise SettingsError(
+            f"{where} is {safe_repr(typed)}, but a store's only choice is 'memory', which accepts "
+            "that Redis can forget messages, counters and values. Remove the key to require an "
+            "append-only file or a replica."
+        )
+    return True
 
 
 def _prefix(typed: object, backend: str, where: str) -> str:

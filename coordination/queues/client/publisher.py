@@ -33,7 +33,7 @@ def publish(  # noqa: PLR0913
     """Publish a batch of messages atomically and return their ids.
 
     A message with a repeated `dedup_id` gets the id of the original. Raises the same errors as
-    `QueueStore.publish`.
+    `QueueStore.publish`, and NotSupportedByStore if the store would forget the messages.
 
     Inside `atomic()`, the batch is published if and only if the transaction commits. If the store
     cannot join that transaction, the batch is written to the outbox table and relayed after the
@@ -43,7 +43,11 @@ def publish(  # noqa: PLR0913
     check_batch_bytes(batch)
     using, batch = joined_database(within, store), encrypt_batch(with_trace_context(batch), name)
     if using is not None and not _can_join(store, using):
+        if store.durability is not None:
+            store.durability.verify_if_reachable()
         return write(name, given, batch, op=op, digest=digest, store=store, using=using)
+    if store.durability is not None:
+        store.durability.verify()
     queue, retry = declared(), using is None
     try:
         published = publishing.publish(

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coordination import conf, registry
 from coordination.exceptions import NotSupportedByStore
@@ -15,6 +15,9 @@ from coordination.kernel.settings.values import DATABASE, RABBITMQ, ZOOKEEPER, S
 from coordination.queues.stores.event_source import QueueEventSource
 from coordination.queues.stores.protocol import DepthReader, MessageCounter, QueueHolds, QueueStore
 from coordination.queues.stores.sql_message_counter import SqlMessageCounter
+
+if TYPE_CHECKING:
+    from coordination.connections.redis.durability import StoreDurability
 
 
 class QueueStoreFactories(NamedTuple):
@@ -73,7 +76,11 @@ def _sqlite_events(settings: StoreSettings) -> QueueEventSource:
 def _redis(settings: StoreSettings) -> QueueStore:
     from coordination.queues.stores.redis.store import RedisQueues
 
-    return RedisQueues(registry.redis_store(settings.alias), node=conf.current().node)
+    return RedisQueues(
+        registry.redis_store(settings.alias),
+        node=conf.current().node,
+        durability=registry.redis_durability(settings.alias),
+    )
 
 
 def _redis_holds(store: Any) -> QueueHolds:
@@ -165,6 +172,17 @@ def queue_holds(alias: str) -> QueueHolds:
     """Return the object that reserves queue capacity in this store for transactions."""
     store = queue_store(alias)
     return _factories(registry.settings_of(alias)).holds(store)
+
+
+def hold_durability(alias: str) -> StoreDurability | None:
+    """Return the check of the Redis that would have this store's holds, if there is one.
+
+    RabbitMQ's messages outlive their delivery state, but a transaction whose hold is lost would
+    commit without its messages.
+    """
+    if registry.settings_of(alias).backend == RABBITMQ:
+        return registry.redis_durability(conf.current().default)
+    return queue_store(alias).durability
 
 
 def counters() -> list[MessageCounter]:

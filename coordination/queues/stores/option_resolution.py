@@ -1,13 +1,19 @@
 """Combines a queue's saved options with the settings and the code of this process."""
 
+from __future__ import annotations
+
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from coordination.queues.core import declarations
 from coordination.queues.core.declarations import Fields
 from coordination.queues.core.types import Declaration, SavedOptions
 from coordination.queues.stores.defaults import default_fields
+
+if TYPE_CHECKING:
+    from coordination.connections.redis.durability import StoreDurability
 
 Change = Callable[[Declaration], SavedOptions]
 """A function that returns the options to save, given a queue's current declaration."""
@@ -31,6 +37,7 @@ class DeclaringStore(ABC):
     """Implements `declare` and `update_declaration` of `QueueStore` for every store."""
 
     alias: str
+    durability: StoreDurability | None = None
 
     def declare(self, name: str, given: Fields, *, replace: bool = False) -> Declaration:
         """See `QueueStore.declare`."""

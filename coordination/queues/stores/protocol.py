@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Final, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.capacity_holds import ActiveHold, HoldState
@@ -29,6 +29,9 @@ from coordination.queues.core.types import (
 from coordination.queues.stores.move_permits import PermitStore
 from coordination.queues.stores.option_resolution import Change
 from coordination.runtime.wakeup import Wakeup
+
+if TYPE_CHECKING:
+    from coordination.connections.redis.durability import StoreDurability
 
 
 class StaleSnapshot(NotSupportedByStore):
@@ -59,6 +62,11 @@ class QueueStore(PermitStore, Protocol):
     database: str | None
     """The Django database alias whose open transaction `publish` joins, or None if it joins
     none.
+    """
+    durability: StoreDurability | None
+    """The check that a new message must pass, or None if the store never forgets one.
+
+    `publish` does not apply it, because the relay of the outbox must deliver committed messages.
     """
 
     def declare(self, name: str, given: Mapping[str, Any], *, replace: bool = False) -> Declaration:

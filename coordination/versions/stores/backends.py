@@ -15,7 +15,11 @@ from coordination.versions.stores.protocol import VersionStore
 def _redis(settings: StoreSettings) -> VersionStore:
     from coordination.versions.stores.redis.store import RedisVersions
 
-    return RedisVersions(registry.redis_store(settings.alias), node=conf.current().node)
+    return RedisVersions(
+        registry.redis_store(settings.alias),
+        node=conf.current().node,
+        durability=registry.redis_durability(settings.alias),
+    )
 
 
 def _database(settings: StoreSettings) -> VersionStore:

@@ -21,6 +21,7 @@ def test_tasks_are_sent_claimed_resent_and_pruned(vendor, own_redis, tmp_path, r
         database = request.getfixturevalue("mariadb").create_database()
     else:
         database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "db.sqlite3")}
+    own_redis.enable_aof()
     project = {
         "INSTALLED_APPS": ["django.contrib.auth", "django.contrib.contenttypes", "coordination"],
         "DATABASES": {"default": database},

@@ -74,7 +74,7 @@ def test_write_back_cache_reads_aof_from_info_when_config_is_disabled(tmp_path: 
     server = OwnRedis(tmp_path, "--appendonly", "yes", "--rename-command", "CONFIG", "")
     try:
         assert write_back_works(server.url, "aof")
-        with pytest.raises(NotSupportedByStore, match=r"unknown command.*CONFIG"):
+        with pytest.raises(NotSupportedByStore, match="CONFIG GET is denied"):
             write_back_works(server.url, "fsync")
     finally:
         server.kill()
@@ -121,7 +121,7 @@ def test_e135_account_without_channels_is_reported(
 ) -> None:
     probe = probed(signed_in("~*", "resetchannels", "+@all"), settings)
 
-    assert [message.id for message in probe.messages] == ["concord.W126", "concord.E135"]
+    assert [message.id for message in probe.messages] == ["concord.E135"]
 
 
 @pytest.mark.parametrize("rule", ["resetchannels", "-subscribe"])

@@ -247,10 +247,16 @@ def test_message_wakes_one_waiter(clustered: str) -> None:
 
 
 def test_doctor_probes_every_primary(redis_cluster: RedisCluster, clustered: str) -> None:
-    probe = redis_probe.probe(clustered)
+    try:
+        for server in redis_cluster.servers:
+            redis_cluster.client(server).config_set("maxmemory", "30mb")
+        probe = redis_probe.probe(clustered)
+    finally:
+        for server in redis_cluster.servers:
+            redis_cluster.client(server).config_set("maxmemory", 0)
 
     assert ", a cluster of 3, noeviction" in probe.detail
-    messages = [each.msg for each in probe.messages if each.id == "concord.W126"]
+    messages = [each.msg for each in probe.messages if each.id == "concord.W155"]
     ports = {server.port for server in redis_cluster.servers}
     assert {port for port in ports for one in messages if f":{port}/" in one} == ports
 

@@ -258,19 +258,6 @@ def test_rabbitmq_probe_succeeds(settings: Settings, rabbitmq_url: str) -> None:
     assert zookeeper_rabbitmq.probe("rabbitmq", "other").answered
 
 
-def test_w125_and_w126_redis_with_eviction_and_no_persistence(
-    settings: Settings, own_redis: OwnRedis
-) -> None:
-    settings.COORDINATION = _store_at(own_redis.url)
-    with own_redis.client() as client:
-        client.config_set("maxmemory-policy", "allkeys-lru")
-
-    probe = redis_probe.probe("redis")
-
-    assert [message.id for message in probe.messages] == ["concord.W125", "concord.W126"]
-    assert "allkeys-lru" in probe.detail
-
-
 @pytest.mark.parametrize(("repairs_itself", "expected"), [("yes", ["concord.W137"]), ("no", [])])
 def test_w137_redis_that_repairs_its_own_log(settings, own_redis, repairs_itself, expected):
     settings.COORDINATION = _store_at(own_redis.url)

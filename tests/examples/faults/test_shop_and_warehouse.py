@@ -37,6 +37,7 @@ def site(own_redis):
         new_database_url() as billing,
         serving_provider() as payments,
     ):
+        own_redis.enable_aof()
         redis = own_redis.url.removesuffix("/0")
         # Only the warehouse can import Concord.
         shop = ExampleProject("shop", REDIS_SERVER=redis, SHOP_DATABASE_URL=orders)

@@ -38,6 +38,7 @@ REASON = {"actor": "mallory", "reason": "stuck since noon"}
 @pytest.fixture
 def stack(servers, process_environment, own_redis, settings):
     """Turn signing and encryption on, here and in the processes that the test starts."""
+    own_redis.enable_aof()
     stores = {"redis": {"BACKEND": "redis", "LOCATION": own_redis.url}}
     settings.COORDINATION = settings.COORDINATION | {
         "STORES": stores,

@@ -73,6 +73,11 @@ class OwnRedis:
         if self.process.stdout is not None:
             self.process.stdout.close()
 
+    def enable_aof(self) -> None:
+        """Let processes outside a test run write messages, counters and values, until a restart."""
+        with self.client() as client:
+            client.config_set("appendonly", "yes")
+
     def client(self) -> redis.Redis:
         """Return a redis-py client, for inspecting the server."""
         return redis.Redis.from_url(self.url, decode_responses=True)

@@ -131,7 +131,7 @@ class SQLite:
 class Redis:
     def __init__(self, folder):
         self._server = OwnRedis(folder)
-        self.setting = {"BACKEND": "redis", "LOCATION": self._server.url}
+        self.setting = {"BACKEND": "redis", "LOCATION": self._server.url, "DURABILITY": "memory"}
 
     def edit(self, pattern, script):
         """Run Lua atomically on each `key` that matches."""

@@ -17,7 +17,7 @@ TIMEOUT_S = 100
 
 def run_page(path, folder, databases, *, support=None, **addresses):
     """Run a page's code in a new process, and return the `CompletedProcess`."""
-    redis = OwnRedis(folder)
+    redis = OwnRedis(folder, "--appendonly", "yes")
     job = {
         "page": str(path),
         "support": support and str(support),

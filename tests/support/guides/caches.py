@@ -1,8 +1,5 @@
 """Checks for the caches guide."""
 
-import os
-
-import redis
 from django.core.cache import cache
 from django.db import transaction
 from django.http import HttpResponse
@@ -10,9 +7,6 @@ from django.test import RequestFactory
 
 from coordination.caches import read_your_writes
 from tests.support.waiting import until
-
-# The line that the guide has its reader put in redis.conf.
-redis.Redis.from_url(os.environ["REDIS_URL"]).config_set("appendonly", "yes")
 
 
 def check_invalidation(price_of, set_price):

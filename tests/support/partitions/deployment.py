@@ -163,7 +163,7 @@ def running_deployment(folder: Path) -> Iterator[Deployment]:
     """Start the clusters, create the tables and run Concord's processes during the block."""
     with ExitStack() as stack:
         network = stack.enter_context(Network())
-        redis = OwnRedis(folder)
+        redis = OwnRedis(folder, "--appendonly", "yes")
         stack.callback(redis.kill)
         deployment = Deployment(
             network=network,

@@ -10,7 +10,7 @@ from tests.support.setups.launching import Project, migrated_database, new_datab
 
 @pytest.fixture
 def project(tmp_path):
-    redis = OwnRedis(tmp_path)
+    redis = OwnRedis(tmp_path, "--appendonly", "yes")
     try:
         with new_database(os.environ["DATABASE_URL"]) as database:
             yield Project(tmp_path, redis.url.removesuffix("/0"), database)

@@ -57,6 +57,7 @@ def test_beat_restarted_in_the_repeated_hour_sends_a_daily_task_once(own_redis, 
 def test_database_beats_keep_their_interval_over_the_repeated_hour(
     own_redis, tmp_path, use_tz, sqlite
 ):
+    own_redis.enable_aof()
     file = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "db")}
     store = {"BACKEND": "redis", "LOCATION": own_redis.url, "OPTIONS": {"DEADLINE": 20}}
     environment = {key: it for key, it in os.environ.items() if key != "DJANGO_SETTINGS_MODULE"}

@@ -5,18 +5,22 @@ Also applies backpressure when the journal (the changes not yet in the database)
 
 import logging
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from coordination.caches.client.write_back.options import Durability, JournalOptions, WhenFull
 from coordination.caches.core.partial_writes import after_write
 from coordination.caches.stores.redis.write_back.store import FULL, Send
+from coordination.connections.redis.durability import (
+    DurabilityCheck,
+    DurabilityFacts,
+    read_facts,
+    read_setting,
+)
 from coordination.connections.redis.errors import is_rejection
-from coordination.connections.redis.server_info import server_info
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import (
     CoordinationError,
-    NotSupportedByStore,
     OutcomeUnknown,
     StoreUnavailable,
 )
@@ -45,9 +49,9 @@ def durability_errors(store: RedisStore, durability: Durability, *, at: str) -> 
     `at` is a Redis key that selects the server to check, which matters in a cluster. Raises
     StoreUnavailable if the server does not respond.
     """
-    facts = _read_config(store, at)
-    policy = facts["maxmemory-policy"]
-    if policy.startswith("unknown"):
+    facts = read_facts(store, at=at)
+    policy = facts.eviction_policy
+    if policy is None:
         logger.warning(
             "%s hides its maxmemory-policy. Make sure that it is noeviction or volatile-lru, or "
             "Redis can evict a write-back cache's journal.",
@@ -58,23 +62,28 @@ def durability_errors(store: RedisStore, durability: Durability, *, at: str) -> 
             f"{store.address} can evict journal entries when it runs out of memory "
             f"(maxmemory-policy {policy}). Set the policy to noeviction or volatile-lru."
         )
-    appendonly, appendfsync = facts.get("appendonly"), facts.get("appendfsync")
-    if durability is Durability.AOF and appendonly != "yes":
+    if durability is Durability.AOF and facts.appendonly != "yes":
         yield (
             f"DURABILITY 'aof' needs `appendonly yes` on {store.address}, but the setting is "
-            f"{appendonly!r}. {_WITHOUT_AOF}"
+            f"{_shown(facts.appendonly)}. {_WITHOUT_AOF}"
         )
-    if durability is Durability.FSYNC and (appendonly, appendfsync) != ("yes", "always"):
-        yield (
-            "DURABILITY 'fsync' needs `appendonly yes` and `appendfsync always` on "
-            f"{store.address}, but the settings are {appendonly!r} and {appendfsync!r}. "
-            f"{_WITHOUT_AOF}"
-        )
+    if durability is Durability.FSYNC:
+        appendfsync = read_setting(store, "appendfsync", at=at)
+        if (facts.appendonly, appendfsync) != ("yes", "always"):
+            yield (
+                "DURABILITY 'fsync' needs `appendonly yes` and `appendfsync always` on "
+                f"{store.address}, but the settings are {_shown(facts.appendonly)} and "
+                f"{_shown(appendfsync)}. {_WITHOUT_AOF}"
+            )
     if durability is Durability.REPLICA:
-        yield from _replica_errors(store, at)
+        yield from _replica_errors(store, facts, at)
 
 
-def _replica_errors(store: RedisStore, at: str) -> Iterator[str]:
+def _shown(setting: str | None) -> str:
+    return "unknown (CONFIG GET is denied or omits it)" if setting is None else repr(setting)
+
+
+def _replica_errors(store: RedisStore, facts: DurabilityFacts, at: str) -> Iterator[str]:
     try:
         store.call_at_key(at, "WAIT", 0, 1)
     except CoordinationError as error:
@@ -85,37 +94,11 @@ def _replica_errors(store: RedisStore, at: str) -> Iterator[str]:
             f"({error.reason}). Allow the command, or set DURABILITY to 'db'."
         )
         return
-    if server_info(store, at=at).get("connected_slaves") == "0":
+    if facts.is_replicated is False:
         yield (
             f"DURABILITY 'replica' needs a replica of {store.address}, but none is connected. "
             "Add one, or set DURABILITY to 'db'."
         )
-
-
-def _read_config(store: RedisStore, at: str) -> Mapping[str, str]:
-    config: dict[str, str] = {}
-    names, reason = ("maxmemory-policy", "appendonly", "appendfsync"), "CONFIG GET omits it"
-    for name in names:
-        try:
-            reply = store.call_at_key(at, "CONFIG", "GET", name)
-        except CoordinationError as error:
-            if not is_rejection(error):
-                raise
-            reason = str(error)
-            break
-        config |= {reply[0].decode(): reply[1].decode()} if reply else {}
-    if len(config) == len(names):
-        return config
-    # Hosted servers may deny CONFIG GET or hide settings from it. INFO has two of the three.
-    return {**_config_from_info(server_info(store, at=at), f"unknown: {reason}"), **config}
-
-
-def _config_from_info(facts: Mapping[str, str], unknown: str) -> Mapping[str, str]:
-    return {
-        "maxmemory-policy": facts.get("maxmemory_policy", unknown),
-        "appendonly": {"1": "yes", "0": "no"}.get(facts.get("aof_enabled", ""), unknown),
-        "appendfsync": unknown,
-    }
 
 
 class DurabilityGuard:
@@ -136,18 +119,18 @@ class DurabilityGuard:
         self._marker_key = f"{prefix}replicated"
         self._options = options
         self._flush = flush
-        self._verified = False
+        self._check = DurabilityCheck(store.alias, self._first_error)
 
     def verify(self) -> None:
         """Raise NotSupportedByStore if Redis's configuration cannot provide DURABILITY.
 
         After one success, this process does not check again.
         """
-        if self._verified:
-            return
-        for error in durability_errors(self._store, self._options.durability, at=self._marker_key):
-            raise NotSupportedByStore(error, store=self._store.alias)
-        self._verified = True
+        self._check.verify()
+
+    def _first_error(self) -> str | None:
+        errors = durability_errors(self._store, self._options.durability, at=self._marker_key)
+        return next(errors, None)
 
     def handle_full_journal(self, retry: Send, write_through: Send, key: bytes) -> Any:
         """Handle a write that Redis rejected because the journal of unflushed changes is full.

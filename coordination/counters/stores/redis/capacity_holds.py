@@ -38,6 +38,7 @@ class RedisCounterHolds:
         self, rules: CounterRules, amount: int, *, branch: str, remaining_ms: Callable[[], int]
     ) -> HoldState:
         """Judge the transaction's deadline by the Redis server's clock."""
+        self._counters.durability.verify()
         key = self._keys(rules, branch)[0]
         until_us = deadline_us(self._counters.redis, remaining_ms, of=key)
         rules_text = f"{rules.initial} {rules.lowest} {rules.highest}"

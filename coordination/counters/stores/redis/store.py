@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from coordination import conf
+from coordination.connections.redis.durability import UNCHECKED, StoreDurability
 from coordination.connections.redis.lua import LuaFolder
 from coordination.connections.redis.store import Command, RedisStore, Script
 from coordination.counters.core.events import event_note, json_prefix, parse_packed
@@ -50,8 +51,11 @@ _STATUSES = {status.encode(): status for status in ChangeStatus}
 class RedisCounterStore:
     """Implements `CounterStore` for Redis."""
 
-    def __init__(self, store: RedisStore, *, node: str) -> None:
+    def __init__(
+        self, store: RedisStore, *, node: str, durability: StoreDurability = UNCHECKED
+    ) -> None:
         self.alias = store.alias
+        self.durability = durability
         self.deadline_ms = store.deadline_ms
         self.redis = store
         self.node = node
@@ -91,6 +95,8 @@ class RedisCounter:
         return CounterReading(int(value), int(version))
 
     def change(self, change: CounterChange) -> ChangeResult:
+        if not change.actor:  # an operator may repair a counter on any server
+            self._store.durability.verify()
         started_at = clock.monotonic()
         try:
             reply = self._script(change)(*self._script_arguments(change))
@@ -108,6 +114,7 @@ class RedisCounter:
     ) -> list[ChangeResult | CoordinationError]:
         if any(change.operation is not CounterOperation.ADD for change in changes):
             return [self.change(change) for change in changes]
+        self._store.durability.verify()
         add, started_at = self._store.add, clock.monotonic()
         try:
             replies = add.many([self._script_arguments(change) for change in changes])

@@ -3,6 +3,7 @@
 import zlib
 from pathlib import Path
 
+from coordination.connections.redis.durability import UNCHECKED, StoreDurability
 from coordination.connections.redis.lua import LuaFolder
 from coordination.connections.redis.store import Command, RedisStore
 from coordination.fencing.core.types import FencedWriteId, FencedWriteResult
@@ -22,8 +23,11 @@ LUA = LuaFolder(Path(__file__).parent)
 class RedisFencedValueStore:
     """Implements `FencedValueStore` for Redis."""
 
-    def __init__(self, store: RedisStore, *, node: str) -> None:
+    def __init__(
+        self, store: RedisStore, *, node: str, durability: StoreDurability = UNCHECKED
+    ) -> None:
         self.alias = store.alias
+        self._durability = durability
         self._store = store
         self._node = node
         self._write = store.script(LUA.source("write"))
@@ -43,6 +47,7 @@ class RedisFencedValueStore:
         expected: str | None = None,
         return_differing: bool = False,
     ) -> FencedWriteResult:
+        self._durability.verify()
         operation = "delete" if value is None else "set"
         check = (expected or "", "1" if return_differing else "")
         return self._run(name, operation, value or "", fence=fence, call=call, check=check)

@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from coordination import conf
+from coordination.connections.redis.durability import UNCHECKED, StoreDurability
 from coordination.connections.redis.hash_scan import field_pairs
 from coordination.connections.redis.notifier import RedisNotifier
 from coordination.connections.redis.store import Command, RedisStore
@@ -63,8 +64,11 @@ class RedisQueues(DeclaringStore):
     capabilities = ALL_CAPABILITIES - {Capability.JOINS_TRANSACTION}
     database: str | None = None
 
-    def __init__(self, store: RedisStore, *, node: str) -> None:
+    def __init__(
+        self, store: RedisStore, *, node: str, durability: StoreDurability = UNCHECKED
+    ) -> None:
         self.alias = store.alias
+        self.durability = durability
         self.deadline_ms = store.deadline_ms
         self._store = store
         self._node = node

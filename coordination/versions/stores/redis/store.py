@@ -7,6 +7,7 @@ import zlib
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
+from coordination.connections.redis.durability import UNCHECKED, StoreDurability
 from coordination.connections.redis.lua import LuaFolder
 from coordination.connections.redis.store import Command, RedisStore
 from coordination.runtime.retry import retry_if_unknown
@@ -25,8 +26,11 @@ LUA = LuaFolder(Path(__file__).parent)
 class RedisVersions:
     """Implements `VersionStore` for Redis."""
 
-    def __init__(self, store: RedisStore, *, node: str) -> None:
+    def __init__(
+        self, store: RedisStore, *, node: str, durability: StoreDurability = UNCHECKED
+    ) -> None:
         self.alias = store.alias
+        self._durability = durability
         self._store = store
         self._node = node
         self._write = store.script(LUA.source("write"))
@@ -47,6 +51,7 @@ class RedisVersions:
         return VersionSnapshot(version=int(version), value=value.decode(), writer=writer.decode())
 
     def write(self, name: str, snapshot: VersionSnapshot, value: str, *, call: str) -> bool:
+        self._durability.verify()
         keys = _keys(name, call)
         arguments = (name, self._node, call, snapshot.version, snapshot.writer, value, RETRY_TTL_MS)
         written = retry_if_unknown(

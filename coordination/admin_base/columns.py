@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import json
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -95,7 +96,7 @@ def unmasked_value(column: Any, row: Any) -> Text | None:
 def encodable(value: Any) -> Any:
     """Replace lone surrogates, which cannot be sent in a response."""
     if isinstance(value, HiddenValue):
-        return HiddenValue(shown=encodable(value.shown), real=encodable(value.real))
+        return replace(value, shown=encodable(value.shown), real=encodable(value.real))
     return json.loads(json.dumps(value, ensure_ascii=False, default=repr).encode(errors="replace"))
 
 

@@ -37,6 +37,8 @@ class MessageRun:
     """Whether the outbox can send the message again, so that the run may raise `RunPostponed`."""
     is_cut_off: bool = False
     """Whether the postponement counts as a crash."""
+    hides_nothing: bool = False
+    """Whether the caller is known to have given no `argsrepr` and no `kwargsrepr`."""
     once_record: OnceRecord | None = None
     """The worker shortens it once it has recorded the end of a run that has a row."""
     inherited_tenants: Tenants = field(default_factory=dict)

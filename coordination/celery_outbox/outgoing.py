@@ -24,7 +24,13 @@ OWN_STRATEGY_HEADER: Final = "concord_own_strategy"
 """A header of the stored message only. The sweeper may not have imported the task."""
 LOCK_KEY_HEADER: Final = "concord_lock_key"
 """The key of a unique task's lock, which only the caller can compute from any arguments."""
-_UNPUBLISHED_HEADERS: Final = frozenset({OWN_STRATEGY_HEADER, LOCK_KEY_HEADER, SUCCESSORS_HEADER})
+PARAMETERS_HEADER: Final = "concord_parameters"
+"""The task's `Parameters` in the caller's code, which other processes may lack."""
+HAS_SECRETS_HEADER: Final = "concord_has_secrets"
+"""Whether anything is hidden in a body that only a worker can decode."""
+_UNPUBLISHED_HEADERS: Final = frozenset(
+    {OWN_STRATEGY_HEADER, LOCK_KEY_HEADER, SUCCESSORS_HEADER, PARAMETERS_HEADER, HAS_SECRETS_HEADER}
+)
 
 
 @dataclass(slots=True, kw_only=True)

@@ -30,7 +30,7 @@ def locations() -> list[ValueLocation]:
         messages = CeleryMessage.objects.using(using).filter(node=conf.current().node)
         with_payload = messages.filter(state__in=_WITH_PAYLOAD)
         found.append(_location(with_payload, "payload", encryption_contexts.of_payload))
-        with_error = messages.filter(state__in=WITH_ERROR)
+        with_error = messages.filter(state__in=(*WITH_ERROR, CeleryState.LOST))
         found.append(_location(with_error, "failure", encryption_contexts.of_failure))
         found.append(
             _location(InboxRecord.objects.using(using), "result", encryption_contexts.of_result)

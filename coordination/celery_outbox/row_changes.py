@@ -18,6 +18,7 @@ from coordination.celery_outbox.sweeper.repository import BATCH_SIZE, RESEND
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.exceptions import DecryptionFailed
+from coordination.security import encryption
 
 COPY_ROWS: Final = 25
 """How many payloads are in memory at a time."""
@@ -30,10 +31,11 @@ _SEND_AGAIN: Final = row_sql.update(
 _SUPERSEDE: Final = row_sql.update_only(
     MessageEvent.SUPERSEDE, f"payload = NULL, reason = '{SweepReason.OPERATOR}'", where="id {among}"
 )
-_DISCARD: Final = row_sql.update_only(
-    MessageEvent.DISCARD,
-    f"due_us = {UNREPORTED_US} + {{now}}, ended_us = {{now}}, is_suspect = false, reason = ''",
-    where="id {among}",
+_UNREPORTED: Final = f"""
+due_us = {UNREPORTED_US} + {{now}}, ended_us = {{now}}, is_suspect = false, reason = ''"""
+_DISCARD: Final = row_sql.update_only(MessageEvent.DISCARD, _UNREPORTED, where="id {among}")
+_DISCARD_SECRETS: Final = row_sql.update_only(
+    MessageEvent.DISCARD, f"{_UNREPORTED}, payload = NULL", where="id {among}"
 )
 _DISMISS: Final = row_sql.update_only(
     MessageEvent.DISMISS,
@@ -61,11 +63,28 @@ def discard(selection: QuerySet[CeleryMessage]) -> int:
     """End those of these messages that wait or have failed. Return their number.
 
     A copy that is still in the broker is dropped when a worker receives it. The sweeper then tells
-    Celery, and deletes the payload.
+    Celery, and deletes the payload. One with secrets in clear is deleted now, if that is possible.
     """
     failed = _eligible(selection, MessageEvent.DISMISS)
-    total = _update(selection.db, _DISCARD, _eligible(selection, MessageEvent.DISCARD))
+    waiting = _eligible(selection, MessageEvent.DISCARD)
+    with_secrets = _with_needless_secrets(selection.db, waiting)
+    total = _update(selection.db, _DISCARD_SECRETS, sorted(with_secrets))
+    total += _update(selection.db, _DISCARD, [id_ for id_ in waiting if id_ not in with_secrets])
     return total + _update(selection.db, _DISMISS, failed)
+
+
+def _with_needless_secrets(using: str, ids: Sequence[str]) -> set[str]:
+    from coordination.celery_outbox import secret_removal  # it imports Celery
+
+    if encryption.current_key_id() is not None:
+        return set()
+    found = set()
+    rows = CeleryMessage.objects.using(using).values_list("pk", "task", "payload")
+    for start in range(0, len(ids), COPY_ROWS):
+        for row_id, name, payload in rows.filter(pk__in=ids[start : start + COPY_ROWS]):
+            if payload and secret_removal.must_go_with_discard(name, bytes(payload), row_id):
+                found.add(row_id)
+    return found
 
 
 def _send_failed_again(using: str, ids: Sequence[str]) -> int:

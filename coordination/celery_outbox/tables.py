@@ -22,7 +22,7 @@ class CeleryMessage(models.Model):
     broker = ExactTextField(max_length=32, db_default="")
     # A `CeleryState`.
     state = ExactTextField(max_length=16)
-    # An `EncodedMessage`, encrypted under ENCRYPTION.
+    # An `EncodedMessage`, encrypted under ENCRYPTION. Otherwise see `secret_removal`.
     payload = models.BinaryField(null=True)
     # The class of an exception, or a `LossReason`.
     error = ExactTextField(max_length=255, db_default="")

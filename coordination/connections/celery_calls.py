@@ -35,6 +35,8 @@ class JsonCall(NamedTuple):
     plain: dict[str, Any]
     typed: dict[str, Any]
     """With kombu's standard types, such as dates, as the task gets them."""
+    options: dict[str, Any]
+    """The chain, the chord and the links, among others."""
 
 
 def read_json_call(message: EncodedMessage) -> JsonCall | None:
@@ -47,9 +49,13 @@ def read_json_call(message: EncodedMessage) -> JsonCall | None:
     calls = []
     for body in bodies:
         match body:
-            case [args, kwargs, _] | {"args": args, "kwargs": kwargs}:  # protocols 2 and 1
+            # Protocols 2 and 1.
+            case [args, kwargs, options] | ({"args": args, "kwargs": kwargs} as options):
                 calls.append({"args": args, "kwargs": kwargs})
-    return JsonCall(*calls) if calls else None
+    if not calls:
+        return None
+    plain, typed = calls
+    return JsonCall(plain, typed, options if isinstance(options, dict) else {})
 
 
 def leave_chord(options: dict[str, Any]) -> None:

@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from celery import states
@@ -26,6 +26,13 @@ def is_shared(backend: Any) -> bool:
 def is_private(backend: Any) -> bool:
     """Return whether results are replies to the caller, as with `rpc://`."""
     return hasattr(type(backend), "binding")
+
+
+def needs_worker_to_revoke(app: Any, headers: Mapping[str, Any]) -> bool:
+    """Return whether only a worker that gets the message can report its task as revoked."""
+    if "id" not in headers:  # protocol 1 has its expiry in the body
+        return False
+    return bool(headers.get("group")) or is_private(app.backend)
 
 
 def forget_failures(backend: Any, task_ids: Iterable[str]) -> None:

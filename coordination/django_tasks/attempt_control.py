@@ -20,9 +20,11 @@ from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.options import options_of
 from coordination.django_tasks.reporting import reporting_to
 from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.task_secrets import mask_call
 from coordination.kernel.handler_signals import is_rejection, requested_delay_ms
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.security import encryption
+from coordination.security.quoted_secrets import attach
 
 logger = logging.getLogger(__name__)
 
@@ -44,7 +46,10 @@ def call_task(attempt: HandlerAttempt, task: Task[..., Any], /, *args: Any, **kw
                 value = interruption.call_async(partial(task.acall, *args, **kwargs))
             else:
                 value = interruption.call(partial(task.call, *args, **kwargs))
-    except Exception as error:
+    except BaseException as error:
+        attach(error, lambda: mask_call(attempt.delivery.body).secrets)
+        if not isinstance(error, Exception):
+            raise
         is_deliberate = is_rejection(error) or requested_delay_ms(error) is not None
         if _is_interrupted(attempt) and not (is_deliberate or isinstance(error, TaskInterrupted)):
             raise TaskInterrupted(str(interruption.error)) from error

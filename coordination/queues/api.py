@@ -22,7 +22,11 @@ from coordination.queues.client import acknowledgements, aio, op_ids, options
 from coordination.queues.client.activity import activity
 from coordination.queues.client.consumer_options import ConsumerOptions, PoolName
 from coordination.queues.client.delivery import Delivery, decode_body, progress_of
-from coordination.queues.client.handler_failures import capture_failure, log_dead_receipts
+from coordination.queues.client.handler_failures import (
+    capture_failure,
+    hiding_secrets,
+    log_dead_receipts,
+)
 from coordination.queues.client.lease_renewal import confirm_leases
 from coordination.queues.client.message import (
     Message,
@@ -281,6 +285,7 @@ class Queue:
     ) -> None:
         """Retry or dead-letter these messages, as `Delivery.nack` does. Raises as `ack` does."""
         items = _as_list(deliveries)
+        error = hiding_secrets(error, items)
         failed = acknowledgements.for_nack(
             self.declared, _receipts_of(items), delay=delay, error=error
         )
@@ -291,6 +296,7 @@ class Queue:
     def reject(self, deliveries: Receipts, *, error: object = "") -> None:
         """Dead-letter messages without retrying them. Raises as `ack` does."""
         items = _as_list(deliveries)
+        error = hiding_secrets(error, items)
         rejected = acknowledgements.for_reject(self.declared, _receipts_of(items), error=error)
         capture_failure(error, items, is_rejected=True)
         self._settle(items, rejected)

@@ -20,7 +20,8 @@ from coordination.kernel.text_sanitizer import storable
 from coordination.runtime import clock, deadlines, testmode
 from coordination.runtime.process_identity import identity
 from coordination.security import encryption
-from coordination.security.tracebacks import error_text, traceback_text
+from coordination.security.quoted_secrets import attached_to
+from coordination.security.tracebacks import error_text, redact_traceback, traceback_text
 
 if TYPE_CHECKING:
     from coordination.security.tables import Failure
@@ -106,7 +107,8 @@ def capture(
     else:
         text += ": %s, as logged before"
         log.warning(text, *values, type(error).__name__)
-    save(sites, error=error_text(error), traceback=traceback_text(error), worker=worker)
+    traceback = attached_to(error).mask_for_storage(traceback_text(error), redact_traceback)
+    save(sites, error=error_text(error), traceback=traceback, worker=worker)
 
 
 def _is_traceback_due(error: BaseException, step: str) -> bool:

@@ -25,10 +25,19 @@ _DEPTH_MAX: Final = 200
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HiddenValue:
-    """A value for which the application has given a substitute. Masking leaves only that."""
+    """A value whose secrets have no keys by which to find them. Masking leaves only `shown`."""
 
     shown: Any
     real: Any = field(repr=False)
+    has_substitute: bool = False
+    """Whether the application has chosen what is shown."""
+
+
+def shown_as(shown: Any, real: Any, *, has_substitute: bool = False) -> Any:
+    """Return `real`, as a `HiddenValue` if viewers must see something else."""
+    if shown == real:
+        return real
+    return HiddenValue(shown=shown, real=real, has_substitute=has_substitute)
 
 
 def revealed(value: Any) -> Any:
@@ -65,6 +74,24 @@ def redact_text(text: str) -> str:
     """
     pattern = _pattern()
     return text if pattern is None else _redact_text(text, pattern)
+
+
+def is_enabled() -> bool:
+    """Return whether REDACT masks anything."""
+    return _pattern() is not None
+
+
+def is_secret_name(name: str) -> bool:
+    """Return whether REDACT masks the value of a key or parameter with this name."""
+    pattern = _pattern()
+    return pattern is not None and pattern.search(name) is not None
+
+
+def keyed_secrets(text: str) -> list[str]:
+    """Return the values that `redact_text` masks."""
+    if ":" not in text and "=" not in text:
+        return []
+    return [text[start:end] for start, end in secret_spans(text, is_secret_name)]
 
 
 def _pattern() -> re.Pattern[str] | None:

@@ -11,6 +11,7 @@ from coordination.connections import tracing
 from coordination.exceptions import CoordinationError
 from coordination.runtime.patches import logging_patches
 from coordination.security import encryption
+from coordination.security.quoted_secrets import Secrets, attached_to
 from coordination.security.redaction import redact, redact_text
 
 _PACKAGES: Final = frozenset({"coordination", "concord_dashboard"})
@@ -77,19 +78,19 @@ def redact_exception(error: BaseException) -> BaseException:
 
     The copy has the same class name and traceback, and masked messages.
     """
-    return _redact_chain(error, frozenset())
+    return _redact_chain(error, attached_to(error), frozenset())
 
 
-def _redact_chain(error: BaseException, outer: frozenset[int]) -> BaseException:
+def _redact_chain(error: BaseException, secrets: Secrets, outer: frozenset[int]) -> BaseException:
     if id(error) in outer or len(outer) > _CHAIN_MAX:
         return Exception("further exceptions are omitted")
     outer |= {id(error)}
     earlier = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
     members = list(error.exceptions) if isinstance(error, BaseExceptionGroup) else []
     texts = [_message(error), *map(str, getattr(error, "__notes__", ()))]
-    safe_earlier = None if earlier is None else _redact_chain(earlier, outer)
-    safe_members = [_redact_chain(each, outer) for each in members]
-    safe_texts = [redact_text(text) for text in texts]
+    safe_earlier = None if earlier is None else _redact_chain(earlier, secrets, outer)
+    safe_members = [_redact_chain(each, secrets, outer) for each in members]
+    safe_texts = [redact_text(secrets.mask(text)) for text in texts]
     if safe_earlier is earlier and safe_members == members and safe_texts == texts:
         return error
     kind, (message, *notes) = type(error), safe_texts

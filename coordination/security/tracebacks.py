@@ -6,7 +6,8 @@ from types import TracebackType
 from typing import Final
 
 from coordination.kernel.text_sanitizer import storable
-from coordination.security.redaction import redact_text
+from coordination.security.quoted_secrets import attached_to
+from coordination.security.redaction import MASK, redact_text
 
 ERROR_CHARS_MAX: Final = 500
 PART_CHARS_MAX: Final = 2_000
@@ -19,7 +20,10 @@ _FRAME: Final = re.compile(
 
 
 def error_text(error: object) -> str:
-    """Return "Class: message" for an exception, and the text of any other object."""
+    """Return "Class: message" for an exception, and the text of any other object.
+
+    It lacks the secrets of the failed call that masking could not find by their keys.
+    """
     try:
         text = str(error)
     except Exception as failure:  # noqa: BLE001 - the attempt has failed all the same
@@ -27,7 +31,12 @@ def error_text(error: object) -> str:
     if isinstance(error, BaseException):
         text = f"{type(error).__name__}: {text}"
     # Not every store accepts a lone surrogate.
-    return text[:ERROR_CHARS_MAX].encode(errors="replace").decode()
+    return without_attached(text, error)[:ERROR_CHARS_MAX].encode(errors="replace").decode()
+
+
+def without_attached(text: str, error: object) -> str:
+    """Return a text about `error` for storage, where the call's arguments are out of reach."""
+    return attached_to(error).mask_for_storage(text, redact_text)
 
 
 def traceback_text(error: BaseException) -> str:
@@ -64,6 +73,11 @@ def redacted_message(text: str) -> str:
     """Return what follows a traceback's last frame, masked as by `redact_traceback`."""
     start = max((frame.end() for frame in _FRAME.finditer(text)), default=0)
     return redact_text(text[start:])
+
+
+def without_messages(text: str) -> str:
+    """Return only the frames of a traceback, if its messages may quote unknown secrets."""
+    return "".join(frame[0] for frame in _FRAME.finditer(text)) + f"{MASK}\n"
 
 
 def _leading(parts: list[str], chars_max: int) -> list[str]:

@@ -6,7 +6,11 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from coordination.celery_outbox.core.states import DISCARDABLE, REPAIRABLE, WITH_ERROR, CeleryState
-from coordination.celery_outbox.operator.arguments import CallArguments, read_arguments
+from coordination.celery_outbox.operator.arguments import (
+    CallArguments,
+    read_arguments,
+    remaining_arguments,
+)
 from coordination.celery_outbox.operator.failures import error_line_of, shown_traceback
 from coordination.celery_outbox.row_changes import messages
 from coordination.celery_outbox.tables import CeleryMessage
@@ -77,8 +81,15 @@ class CeleryTaskDetail:
         found = filter(None, read_each(read).found.values())
         return max(found, key=lambda stored: stored.created_us, default=None)
 
+    def without_secrets(self) -> CeleryMessage | None:
+        """Return the newest failed or lost row, if its payload was deleted for its secrets."""
+        ids = [row.id for row in self.rows if row.state in REPAIRABLE][:1]
+        results = read_each(lambda using: list(messages(using).filter(pk__in=ids, payload=None)))
+        found = (stored for rows in results.found.values() for stored in rows)
+        return next(filter(remaining_arguments, found), None)
+
     def arguments(self) -> CallArguments | None:
-        """Return the unmasked arguments of that row."""
+        """Return the unmasked arguments of the row `with_payload`."""
         return None if (stored := self.with_payload()) is None else read_arguments(stored)
 
 

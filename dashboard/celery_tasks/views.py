@@ -56,7 +56,9 @@ def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
             text = message.format(aliases=", ".join(task.unreadable))
         raise Http404(text)
     stored = task.with_payload()
-    arguments = stored and read_arguments(stored)
+    without_secrets = None if stored else task.without_secrets()
+    shown = stored or without_secrets
+    arguments = shown and read_arguments(shown)
     failures = task.failures()
     return render_page(
         request,
@@ -72,6 +74,7 @@ def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
         args=arguments and format_value(arguments.args),
         kwargs=arguments and format_value(arguments.kwargs),
         has_payload=stored is not None,
+        lacks_secrets=without_secrets is not None,
         undecoded_type=stored and undecoded_type(stored),
         failures=failures,
         error=failures[0].error

@@ -20,6 +20,7 @@ from coordination.queues.observe.records import MessageRecord
 from coordination.queues.operations import QueueRef
 from coordination.queues.stores.message_encryption import readable_error
 from coordination.security import failures
+from coordination.security.redaction import shown_as
 from coordination.transactions.observe.records import TransactionRecord
 from coordination.translatable import Text
 
@@ -29,7 +30,7 @@ from ..event_log.queries import transaction_events
 from ..format.links import cache_url, lock_key_url, message_url
 from ..package import reverse_page
 from ..queues.detail_queries import locate_message
-from ..queues.message_content import readable_body
+from ..queues.message_content import masked_body, readable_body
 
 Values = Iterator[tuple[str, Any]]
 """The label and the unmasked content of each value."""
@@ -90,7 +91,7 @@ def _message(name: str) -> Values:
     for row in rows:
         queue = QueueRef(store=store, name=row.queue)
         if row.is_in_queue and (stored := operations.find_message(queue, message_id)):
-            yield _("Body"), readable_body(stored.body)
+            yield _("Body"), shown_as(masked_body(stored.body), readable_body(stored.body))
             yield _("Headers"), dict(stored.headers)
             yield _("Error"), readable_error(stored.error or "")
     records = MessageRecord.objects.using(records_alias())
@@ -118,9 +119,9 @@ def _task(result_id: str) -> Values:
         yield _("Keyword arguments"), values.kwargs
         yield _("Return value"), values.value
         if (report := progress.of_row(stored)) is not None:
-            yield _("Progress"), report.note
-        for error in reversed(values.errors):
-            yield error["exception_class_path"], error["traceback"]
+            yield _("Progress"), values.text(report.note)
+        for error in reversed(stored.errors):
+            yield error["exception_class_path"], values.text(error["traceback"])
 
 
 def _celery_task(task_id: str) -> Values:

@@ -7,22 +7,42 @@ from dataclasses import replace
 from typing import Any
 
 from coordination.django_tasks import value_encoding
+from coordination.django_tasks.message_tasks import task_in_body
+from coordination.django_tasks.task_secrets import mask_call
 from coordination.kernel.text_sanitizer import storable
 from coordination.queues.core.types import PeekedMessage
 from coordination.queues.stores.message_encryption import readable_error
+from coordination.security.hidden_values import secrets_in
 from coordination.security.redaction import redact, redact_text
 
 
 def masked_message(message: PeekedMessage) -> PeekedMessage:
     """Return a copy of the message with its secrets masked, for display or export."""
     readable = readable_body(message.body)
-    masked = redact(readable)
+    masked = masked_body(message.body)
+    error = message.error
+    if error:  # the worker has masked it too, but perhaps with another pattern or release
+        error = secrets_in(readable, message.headers).mask(storable(readable_error(error)))
+        error = mask_call(message.body).secrets.mask(error) if _is_task(message.body) else error
     return replace(
         message,
         body=message.body if masked == readable else masked,
         headers=redact(message.headers),
-        error=message.error and masked_error(message.error),
+        error=error and redact_text(error),
     )
+
+
+def masked_body(body: Any) -> Any:
+    """Return a `readable_body` with its secrets masked, also those that a task gets by position."""
+    masked = redact(readable_body(body))
+    if not _is_task(body):
+        return masked
+    call = mask_call(body)
+    return masked | {"args": call.args, "kwargs": call.kwargs}
+
+
+def _is_task(body: Any) -> bool:
+    return task_in_body(body) is not None
 
 
 def masked_error(stored: str) -> str:

@@ -16,7 +16,7 @@ from coordination.django_tasks.errors import (
     path_of,
 )
 from coordination.django_tasks.operator.details import due_at, find_task, task_values
-from coordination.django_tasks.operator.last_errors import error_line
+from coordination.django_tasks.operator.last_errors import error_line, without_secrets
 from coordination.django_tasks.operator.task_groups import GroupAddress, groups_of
 from coordination.django_tasks.tables import TaskRow
 from coordination.security.redaction import HiddenValue, redact, redact_text
@@ -97,7 +97,8 @@ def _detail(stored: Any) -> TaskResultDetail:
     call = stored.call
     values = task_values(stored)
     run_after_ms = epoch_ms(due_at(call["run_after"]))
-    ending = "".join(error["traceback"] for error in stored.errors[-1:] if _is_ending(error))
+    errors = [without_secrets(error, values.secrets) for error in stored.errors]
+    ending = "".join(error["traceback"] for error in errors[-1:] if _is_ending(error))
     free_run_count = free_runs.count(stored.free_runs)
     row = to_row(vars(stored))
     return TaskResultDetail(
@@ -108,9 +109,9 @@ def _detail(stored: Any) -> TaskResultDetail:
         message_id=stored.message_id,
         retries=stored.retries,
         ending=redact_traceback(ending),
-        error=_latest_error(stored) if row.state in ("retrying", "failed") else "",
+        error=_latest_error(errors) if row.state in ("retrying", "failed") else "",
         stop_request=redact_text(stored.stop_request or ""),
-        progress=progress_bar(stored),
+        progress=progress_bar(stored, values.secrets),
         policy=describe_policy(call),
         groups=tuple(groups_of(stored)),
         pruned_ms=epoch_ms(stored.forget_at),
@@ -120,12 +121,12 @@ def _detail(stored: Any) -> TaskResultDetail:
         args=format_value(values.args),
         kwargs=format_value(values.kwargs),
         value=format_value(values.value),
-        errors=_failures(stored),
+        errors=_failures(stored, errors),
     )
 
 
-def _latest_error(stored: TaskRow) -> str:
-    errors = [error for error in stored.errors if not _is_ending(error)]
+def _latest_error(all_errors: list[dict[str, str]]) -> str:
+    errors = [error for error in all_errors if not _is_ending(error)]
     return error_line(errors[-1])[:ERROR_CHARS_MAX] if errors else ""
 
 
@@ -157,15 +158,15 @@ def _timed(run: TaskRunRow, stored: TaskRow, row: TaskResultRow) -> TaskRunRow:
     return replace(run, started_ms=row.attempted_ms, duration_ms=duration_ms, next_ms=next_ms)
 
 
-def _failures(stored: TaskRow) -> tuple[FailureRow, ...]:
+def _failures(stored: TaskRow, errors: list[dict[str, str]]) -> tuple[FailureRow, ...]:
     """Pair the errors with their attempts: each one that failed left an error."""
-    unpaired = sum(not _is_ending(error) for error in stored.errors)
+    unpaired = sum(not _is_ending(error) for error in errors)
     attempts = list(enumerate(stored.workers, start=1))
     if stored.status in ("RUNNING", "SUCCESSFUL") and len(attempts) > unpaired:
         attempts.pop()
     failed_at_ms = {failed["number"]: failed["ended_ms"] for failed in stored.attempts or ()}
     failures = []
-    for error in reversed(stored.errors):
+    for error in reversed(errors):
         if _is_ending(error):
             # A stop ends an attempt that did not fail. A cancellation ends none.
             if failed_at_ms and len(attempts) > unpaired and len(attempts) not in failed_at_ms:
@@ -194,7 +195,7 @@ def _is_ending(error: dict[str, str]) -> bool:
 def format_value(value: Any) -> FormattedValue:
     """Return a value for display, with its secrets masked."""
     masked = redact(value)
-    is_hidden = isinstance(value, HiddenValue)
+    is_hidden = isinstance(value, HiddenValue) and value.has_substitute
     is_substitute = is_hidden and isinstance(masked, str)
     text = masked if is_substitute else json.dumps(masked, ensure_ascii=False, indent=2)
     # A lone surrogate cannot be sent in a response.

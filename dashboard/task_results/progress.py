@@ -6,7 +6,9 @@ from dataclasses import dataclass
 from fractions import Fraction
 
 from coordination.django_tasks import progress
+from coordination.django_tasks.operator.arguments import read_secrets
 from coordination.django_tasks.tables import TaskRow
+from coordination.security.quoted_secrets import Secrets
 from coordination.security.redaction import redact_text
 
 
@@ -21,10 +23,14 @@ class ProgressBar:
     """With its secrets masked."""
 
 
-def progress_bar(stored: TaskRow) -> ProgressBar | None:
-    """Return the bar of a task that has reported its progress."""
-    report = progress.of_row(stored)
-    return None if report is None else bar_of(report.done, report.total, report.note)
+def progress_bar(stored: TaskRow, secrets: Secrets | None = None) -> ProgressBar | None:
+    """Return the bar of a task that has reported its progress. It reads missing `secrets`."""
+    if (report := progress.of_row(stored)) is None:
+        return None
+    if secrets is None and report.note:
+        secrets = read_secrets([stored.pk], using=str(stored._state.db)).get(stored.pk)
+    note = "" if secrets is None else secrets.mask(report.note)
+    return bar_of(report.done, report.total, note)
 
 
 def bar_of(done: float, total: float | None, note: str = "") -> ProgressBar:

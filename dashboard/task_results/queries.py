@@ -13,7 +13,7 @@ from typing import Any, Final
 from django.db.models import Case, DurationField, F, Q, QuerySet, When
 
 from coordination.django_tasks.operator import scopes
-from coordination.django_tasks.operator.arguments import read_arguments
+from coordination.django_tasks.operator.arguments import read_arguments, read_secrets
 from coordination.django_tasks.operator.details import due_at
 from coordination.django_tasks.operator.last_errors import read_last_errors
 from coordination.django_tasks.operator.states import (
@@ -80,13 +80,14 @@ def with_texts(rows: Sequence[TaskResultRow], *, using: str) -> list[TaskResultR
 
 
 def _read_bars(ids: Sequence[str], using: str) -> dict[str, ProgressBar | None]:
-    bars = {}
-    for stored in TaskRow.objects.using(using).filter(pk__in=ids).only("progress"):
+    rows = list(TaskRow.objects.using(using).filter(pk__in=ids).only("progress"))
+    for stored in rows:
         # Like arguments and errors, a note is not decrypted for a list.
         if stored.progress and key_id_of(stored.progress["note"]):
             stored.progress["note"] = ""
-        bars[stored.pk] = progress_bar(stored)
-    return bars
+    noted = [stored.pk for stored in rows if stored.progress and stored.progress["note"]]
+    secrets = read_secrets(noted, using=using)
+    return {stored.pk: progress_bar(stored, secrets.get(stored.pk)) for stored in rows}
 
 
 def count_by_state(using: str) -> dict[str, int]:

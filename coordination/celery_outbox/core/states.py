@@ -38,7 +38,7 @@ class CeleryState(StrEnum):
 
 UNFINISHED: Final = (CeleryState.SAVED, CeleryState.SENT, CeleryState.RUNNING)
 AWAITING_OPERATOR: Final = (CeleryState.LOST, CeleryState.HELD)
-"""These keep their payload, and are never pruned."""
+"""These are never pruned. They keep their payload, but see `secret_removal`."""
 ENDED: Final = tuple(each for each in CeleryState if each not in UNFINISHED + AWAITING_OPERATOR)
 """Of these, only a failed row keeps its payload."""
 WITH_ERROR: Final = (CeleryState.FAILED, CeleryState.RETRIED)

@@ -29,7 +29,10 @@ _DISCARDABLE: Final = (*DISCARDABLE, CeleryState.FAILED)
 CHANGES: Final = {
     Action.RESEND_CELERY_TASK: TaskChange(
         states=REPAIRABLE,
-        rule=_("Only failed, lost and held tasks whose arguments are stored can be sent again."),
+        rule=_(
+            "Only failed, lost and held tasks whose arguments are stored can be sent again. "
+            "Without ENCRYPTION, a task's secret arguments are deleted when it fails or is lost."
+        ),
         effect=_(
             "A failed or lost task may have done part of its work, which it then repeats. A failed "
             "task keeps its id, its retries start over, and its chain goes on. A chord that has "

@@ -1,10 +1,15 @@
 """Reads a message's arguments for display. It decodes no body that is not JSON."""
 
 import json
-from typing import Any, Final, NamedTuple
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from coordination.celery_outbox import stored_failures
 from coordination.exceptions import DecryptionFailed
-from coordination.security.redaction import HiddenValue, redact
+from coordination.security.redaction import redact, shown_as
+
+if TYPE_CHECKING:
+    from coordination.celery_outbox.stored_calls import StoredCall
 
 _to_json: Final = json.JSONEncoder(ensure_ascii=False).encode
 
@@ -16,28 +21,39 @@ class CallArguments(NamedTuple):
     kwargs: Any
 
 
-def read_arguments(row: Any) -> CallArguments | None:
-    """Return the arguments in a row's `payload`, if it has one that can be decrypted."""
-    # These import Celery.
-    from coordination.celery_outbox import hidden_arguments, payloads
-    from coordination.connections import celery_calls
+def read_call(row: Any) -> StoredCall | None:
+    """Return the call in a row's `payload`, if it has one that can be decrypted."""
+    from coordination.celery_outbox import payloads, stored_calls  # these import Celery
 
-    if row.payload is None:
+    if "call" not in vars(row):  # the row's arguments and its error both need it
+        row.call = None
+        if row.payload is not None:
+            with suppress(DecryptionFailed, ValueError, TypeError, RecursionError):
+                row.call = stored_calls.read(row.task, payloads.from_payload(row.payload, row.id))
+    call: StoredCall | None = row.call
+    return call
+
+
+def read_arguments(row: Any) -> CallArguments | None:
+    """Return a row's arguments. If its payload was deleted for its secrets, they are masked."""
+    if (call := read_call(row)) is None:
+        masked = remaining_arguments(row)
+        return CallArguments(*masked) if masked else None
+    if len(call.real) < len(CallArguments._fields):
         return None
-    try:
-        message = payloads.from_payload(row.payload, row.id)
-        headers = message.headers
-        if (call := celery_calls.read_json_call(message)) is None:
-            texts = hidden_arguments.texts(headers)
-            return CallArguments(**texts) if len(texts) == len(CallArguments._fields) else None
-        shown = hidden_arguments.substitutes(headers, call.typed)
-        values = {}
-        for name, real in call.plain.items():
-            visible = shown[name] if name in shown else hidden_arguments.without_hidden(real)
-            values[name] = real if visible == real else HiddenValue(shown=visible, real=real)
-    except DecryptionFailed, ValueError, TypeError, RecursionError:
-        return None
+    values = {
+        name: shown_as(call.shown[name], real, has_substitute=name in call.substituted)
+        for name, real in call.real.items()
+    }
     return CallArguments(**values)
+
+
+def remaining_arguments(row: Any) -> list[Any] | None:
+    """Return the masked args and kwargs of a row whose payload was deleted for its secrets."""
+    if row.payload is None and row.failure is not None:
+        with suppress(DecryptionFailed, ValueError, TypeError):
+            return stored_failures.from_column(row.failure, row.id).arguments
+    return None
 
 
 def undecoded_type(row: Any) -> str | None:

@@ -3,10 +3,11 @@
 from typing import Any, Final
 
 from coordination.celery_outbox import stored_failures
-from coordination.celery_outbox.core.states import WITH_ERROR
+from coordination.celery_outbox.core.states import WITH_ERROR, CeleryState
+from coordination.celery_outbox.operator.arguments import read_call
 from coordination.exceptions import DecryptionFailed
-from coordination.security.redaction import HiddenValue
-from coordination.security.tracebacks import redacted_message
+from coordination.security.redaction import HiddenValue, is_enabled, shown_as
+from coordination.security.tracebacks import redacted_message, without_messages
 
 LINE_CHARS_MAX: Final = 200
 
@@ -19,9 +20,14 @@ def read_traceback(row: Any) -> str | HiddenValue | None:
         failure = stored_failures.from_column(row.failure, row.id)
     except DecryptionFailed, ValueError, TypeError:
         return None
-    if failure.without_hidden:
-        return HiddenValue(shown=failure.without_hidden, real=failure.traceback)
-    return failure.traceback
+    shown = failure.without_hidden or failure.traceback
+    call = read_call(row) if row.state == CeleryState.FAILED else None
+    if call is not None and call.secrets is not None:  # REDACT may have changed since the run
+        shown = call.secrets.mask(shown)
+    elif not failure.is_searched and is_enabled():
+        shown = without_messages(shown)
+    text: str | HiddenValue = shown_as(shown, failure.traceback)
+    return text
 
 
 def shown_traceback(row: Any) -> str:

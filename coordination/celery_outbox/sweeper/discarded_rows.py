@@ -93,7 +93,7 @@ def _revoke(using: str, rows: Sequence[_DiscardedRow], sizes: dict[str, int]) ->
         if message is not None and OWN_STRATEGY_HEADER in message.headers:
             continue  # no claim stops its message, and no expiry
         # This comes first, because the result ends all further tries.
-        if message is not None and _needs_worker(app, message):
+        if message is not None and celery_results.needs_worker_to_revoke(app, message.headers):
             _send_expired(app, row, message)
         if row.task_id in unready:
             revoked.append(row.task_id)
@@ -118,12 +118,6 @@ def _read(using: str, row: _DiscardedRow, size: int) -> EncodedMessage | None:
     except (DecryptionFailed, ValueError, TypeError) as error:
         logger.warning("A chord may still wait for the discarded task %s: %s", row.task, error)
         return None
-
-
-def _needs_worker(app: Any, message: EncodedMessage) -> bool:
-    if "id" not in message.headers:  # protocol 1 has its expiry in the body
-        return False
-    return bool(message.headers.get("group")) or celery_results.is_private(app.backend)
 
 
 def _send_expired(app: Any, row: _DiscardedRow, message: EncodedMessage) -> None:

@@ -226,5 +226,11 @@ class DueMessages:
     def _change(
         self, ids: Sequence[str], event: MessageEvent, changes: str, where: str, **params: Any
     ) -> int:
-        sql = row_sql.update(event, changes, where=f"id {{among}} AND {where}")
-        return self._sql.change_in_batches(sql, ids, BATCH_SIZE, **params)
+        def statement(more: str) -> str:
+            return row_sql.update(event, changes + more, where=f"id {{among}} AND {where}")
+
+        if ids and CeleryState.LOST in TRANSITIONS[event].targets:
+            from coordination.celery_outbox import secret_removal  # it imports Celery
+
+            return secret_removal.end_rows(self._sql, statement, ids, CeleryState.LOST, **params)
+        return self._sql.change_in_batches(statement(""), ids, BATCH_SIZE, **params)

@@ -13,7 +13,7 @@ from celery.exceptions import Reject, Retry
 from django.db import connections
 
 from coordination import conf
-from coordination.celery_outbox import relay
+from coordination.celery_outbox import hidden_arguments, relay
 from coordination.celery_outbox.core.derived_ids import name_callbacks
 from coordination.celery_outbox.core.row_header import RowHeader
 from coordination.celery_outbox.core.states import CRASHES_MAX, WITH_ERROR, CeleryState
@@ -52,17 +52,21 @@ def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[st
     row = requests.row_of(request)
     # The task must not pass these on. The main process may share the dict, and still needs them.
     visible = {k: v for k, v in request.items() if k not in requests.PRIVATE_KEYS}
+    hides_nothing = visible.get(hidden_arguments.HEADER) == {}
+    if hides_nothing:
+        del visible[hidden_arguments.HEADER]
     if request.get(FIRST_TRY_HEADER):
         run_task = partial(_run_after_failure, task, run_task)
     is_unrecorded = request.get(requests.GRANT_KEY, True) is None
     if row is None or is_unrecorded or row.using not in connections.settings:
-        return _run(MessageRun(), partial(run_task, visible))
+        return _run(MessageRun(hides_nothing=hides_nothing), partial(run_task, visible))
     claim = requests.granted_claim(request) or _claim_here(task, request, row)
     if claim is None:
         logger.info("Dropped a second copy of the Celery task %s[%s].", task.name, request["id"])
         return celery_compat.ignored_outcome()
     hit("celery.claimed")
     claimed = _ClaimedRun(task, request, row, *claim)
+    claimed.run.hides_nothing = hides_nothing
     if claimed.ends_unstarted():
         return celery_compat.ignored_outcome()
     for kind in ("callbacks", "errbacks"):
@@ -173,7 +177,7 @@ class _ClaimedRun:
         name = "" if cause is None or state is CeleryState.IGNORED else type(cause).__name__[:255]
         failure = ""
         if cause is not None and state in WITH_ERROR:
-            failure = failed_runs.describe(cause, self._request, ending.id)
+            failure = failed_runs.describe(cause, task, self._request, ending.id)
         return ending._replace(
             state=state,
             error=name,

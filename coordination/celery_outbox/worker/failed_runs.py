@@ -7,6 +7,7 @@ from typing import Any
 
 from coordination import conf
 from coordination.celery_outbox import hidden_arguments, stored_failures
+from coordination.celery_outbox.hidden_arguments import TaskCall
 from coordination.celery_outbox.stored_failures import StoredFailure
 from coordination.connections import celery_calls, celery_results
 from coordination.security.encryption import for_logging
@@ -15,15 +16,17 @@ from coordination.security.tracebacks import traceback_text
 logger = logging.getLogger(__name__)
 
 
-def describe(error: BaseException, request: Mapping[str, Any], row_id: str) -> str:
+def describe(error: BaseException, task: Any, request: Mapping[str, Any], row_id: str) -> str:
     """Return a row's `failure` in Base64, or an empty string if there is none to store."""
     if not conf.current().celery_failed_ttl_ms:
         return ""
     try:
-        text = traceback_text(error)
-        shown = hidden_arguments.substitutes(request, request)
-        masked = hidden_arguments.mask_hidden(text, request, shown)
-        failure = StoredFailure(text, without_hidden="" if masked == text else masked)
+        substitutes = hidden_arguments.substitutes(request, request)
+        # Celery merges the message's headers into the request.
+        options = {**request, "headers": {**request, **(request.get("headers") or {})}}
+        call = TaskCall(task.name, request.get("args"), request.get("kwargs"), options, substitutes)
+        found = hidden_arguments.find(call, hidden_arguments.registered_in(task.app))
+        failure = StoredFailure(traceback_text(error), is_searched=True).without(found.secrets())
         return b64encode(stored_failures.to_column(failure, row_id)).decode()
     except Exception as cause:  # noqa: BLE001 - the run must end, whatever its objects raise
         logger.warning("The error of a Celery task is not stored: %s", for_logging(cause))

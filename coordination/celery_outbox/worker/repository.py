@@ -10,7 +10,8 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from coordination import conf
-from coordination.celery_outbox import row_sql
+from coordination.celery_outbox import row_sql, secret_removal
+from coordination.celery_outbox.core import transitions
 from coordination.celery_outbox.core.reasons import SweepReason
 from coordination.celery_outbox.core.states import CeleryState, LossReason
 from coordination.celery_outbox.core.transitions import MessageEvent
@@ -172,11 +173,13 @@ class ClaimedMessages:
             where += "" if ending.is_flushed else " AND {unflushed}"
             sets = _end_sets(ending.state)
             keeps_error = bool(ending.failure and conf.current().celery_failed_ttl_ms)
-            if keeps_error:
-                sets += ", failure = %(failure)s"
-                params["failure"] = b64decode(ending.failure)
-            is_saved = self._sql.change(
-                f"UPDATE {INDEXED_TABLE} SET {sets} WHERE {where}", **params
+            is_saved = secret_removal.end_rows(
+                self._sql,
+                lambda more: f"UPDATE {INDEXED_TABLE} SET {sets}{more} WHERE {where}",
+                [ending.id],
+                transitions.target(ending.event, ending.state),
+                failure=b64decode(ending.failure),
+                **params,
             )
             if is_saved and (record := ending.once_record):
                 # Another database's outage must not hold up this one's tasks.
@@ -184,9 +187,12 @@ class ClaimedMessages:
             return
         if ending.event is MessageEvent.RELEASE and not is_late:
             self._sql.change(_FENCE, **params)
-        sql = row_sql.update(ending.event, _CHANGES[ending.event], where=_IS_OWN, to=ending.state)
-        self._sql.change(
-            sql,
+        event, state = ending.event, ending.state
+        secret_removal.end_rows(
+            self._sql,
+            lambda more: row_sql.update(event, _CHANGES[event] + more, where=_IS_OWN, to=state),
+            [ending.id],
+            transitions.target(event, state),
             crashes=int(ending.is_crash),
             delay_us=round(ending.delay_s * 1_000_000),
             reason=_rerun_reason(ending),
@@ -207,6 +213,7 @@ class ClaimedMessages:
         for ending in endings:
             once = ending.once_record
             is_plain = ending.event is MessageEvent.END_RUN and not ending.failure
+            is_plain &= ending.state is not CeleryState.FAILED  # which may have secrets to remove
             if is_plain and (not once or once.using == ending.using):
                 records[str(ending.state)].append(_record(ending, _END_COLUMNS))
                 if once:
@@ -228,8 +235,12 @@ class ClaimedMessages:
 
     def end_unstarted(self, row_id: str, state: CeleryState, error: str) -> None:
         """End a row whose message Celery has dropped, unless another copy has started."""
-        sql = row_sql.update(MessageEvent.DROP, "error = %(error)s", where="id = %(id)s", to=state)
-        self._sql.change(sql, error=error, id=row_id)
+
+        def statement(more: str) -> str:
+            changes = f"error = %(error)s{more}"
+            return row_sql.update(MessageEvent.DROP, changes, where="id = %(id)s", to=state)
+
+        secret_removal.end_rows(self._sql, statement, [row_id], state, error=error, id=row_id)
 
     def hand_over(self, ids: Sequence[str]) -> None:
         """End the waiting rows of messages that will start without a claim."""

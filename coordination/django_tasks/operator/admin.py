@@ -28,8 +28,9 @@ from coordination.django_tasks.tables import TaskRow
 from coordination.translatable import Text
 
 
-def _tracebacks(row: TaskRow) -> str:
-    return "\n".join(f"{error['traceback'].rstrip()}\n" for error in reversed(row.errors))
+def _tracebacks(row: TaskRow) -> object:
+    text = "\n".join(f"{error['traceback'].rstrip()}\n" for error in reversed(row.errors))
+    return task_values(row).text(text)
 
 
 def _groups(row: TaskRow) -> str:

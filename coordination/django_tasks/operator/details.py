@@ -1,4 +1,4 @@
-"""Reads one task for display, without importing its function, which may have been removed."""
+"""Reads one task for display, even if its function has been removed."""
 
 from __future__ import annotations
 
@@ -15,18 +15,29 @@ from coordination.django_tasks.configured_backends import TaskBackends
 from coordination.django_tasks.operator.states import listed_tasks
 from coordination.django_tasks.row_encryption import decrypt_for_display
 from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.task_secrets import mask_call
 from coordination.kernel.text_sanitizer import storable
 from coordination.runtime.datetimes import instants
+from coordination.security.quoted_secrets import Secrets
+from coordination.security.redaction import shown_as
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskValues:
-    """The application's data in a task's result: decrypted and decoded, but not masked."""
+    """The application's data in a task's result: decrypted and decoded.
+
+    A value may be a `HiddenValue`, and is yet to be masked by `redact`.
+    """
 
     args: Any
     kwargs: Any
     value: Any
-    errors: list[dict[str, str]]
+    secrets: Secrets
+    """What the task's errors and its progress note may quote."""
+
+    def text(self, real: str) -> Any:
+        """Return a traceback or a note, as a `HiddenValue` if it quotes a secret."""
+        return shown_as(self.secrets.mask(real), real)
 
 
 def find_task(
@@ -46,13 +57,15 @@ def find_task(
 
 
 def task_values(stored: TaskRow) -> TaskValues:
-    """Return the arguments, return value and errors of a task."""
+    """Return the arguments and return value of a task."""
+    call = mask_call(stored.call)
+    # An atomic task may have saved a value, and then failed to commit.
+    value = value_encoding.decode(stored.value) if stored.status == "SUCCESSFUL" else None
     return TaskValues(
-        args=value_encoding.decode(stored.call["args"]),
-        kwargs=value_encoding.decode(stored.call["kwargs"]),
-        # An atomic task may have saved a value, and then failed to commit.
-        value=value_encoding.decode(stored.value) if stored.status == "SUCCESSFUL" else None,
-        errors=stored.errors,
+        args=shown_as(call.args, value_encoding.decode(stored.call["args"])),
+        kwargs=shown_as(call.kwargs, value_encoding.decode(stored.call["kwargs"])),
+        value=shown_as(call.secrets.mask_value(value), value),
+        secrets=call.secrets,
     )
 
 

@@ -11,9 +11,27 @@ from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import SettleAction, Settlement
 from coordination.security import encryption
 from coordination.security.failures import FailureSite, capture
+from coordination.security.hidden_values import secrets_in
+from coordination.security.quoted_secrets import attach
+from coordination.security.redaction import redact_text
 from coordination.security.tracebacks import error_text
 
 logger = logging.getLogger("coordination.queues.client.consumer")
+
+
+def hiding_secrets(error: object, deliveries: Iterable[Delivery | str]) -> object:
+    """Return an error to record, so that it shows no secret of these messages that it quotes."""
+    contents = [[each.body, each.headers] for each in deliveries if isinstance(each, Delivery)]
+    if not isinstance(error, BaseException) and not error_text(error):
+        return error
+    # A handler often passes only a text while it is handling an exception, which is then logged.
+    handled = sys.exception()
+    for exception in (error, handled):
+        if isinstance(exception, BaseException):
+            attach(exception, lambda: secrets_in(contents))
+    if isinstance(error, BaseException):
+        return error
+    return secrets_in(contents).mask_for_storage(error_text(error), redact_text)
 
 
 def capture_failure(

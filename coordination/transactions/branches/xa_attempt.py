@@ -49,6 +49,7 @@ from coordination.kernel.server_advice import with_prepare_advice
 from coordination.runtime import clock, deadlines
 from coordination.runtime.attempt_context import attempt_in_worker
 from coordination.security import encryption
+from coordination.security.tracebacks import without_attached
 from coordination.transactions import spans
 from coordination.transactions.branches import (
     cross_database_guard,
@@ -686,8 +687,8 @@ def describe_error(error: Exception) -> str:
         if encryption.current_key_id() is not None:
             return as_failed_vote(_describe_without_values(error))
         if isinstance(error, StatementError) and is_failed_vote(str(error)):
-            return str(error)
-        return as_failed_vote(f"{type(error).__name__}: {error}")
+            return without_attached(str(error), error)
+        return as_failed_vote(without_attached(f"{type(error).__name__}: {error}", error))
     except Exception:  # noqa: BLE001 - __str__ itself may raise
         return as_failed_vote(type(error).__name__)
 

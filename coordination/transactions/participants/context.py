@@ -14,6 +14,9 @@ from coordination.kernel import typed_values
 from coordination.kernel.callables import require_eager_result
 from coordination.runtime import clock
 from coordination.security import encryption
+from coordination.security.hidden_values import secrets_in
+from coordination.security.quoted_secrets import attach
+from coordination.security.redaction import redact_text
 from coordination.transactions.core import results
 from coordination.transactions.core.results import Returned
 from coordination.transactions.participants import tenancy
@@ -56,6 +59,7 @@ class Context:
     started: float = field(default_factory=clock.monotonic)
     _has_voted_no: bool = field(default=False, repr=False)
     """Whether `refusal` is the participant's own, and not Concord's."""
+    _args: Mapping[str, Any] = field(default_factory=dict, repr=False)
     _returned: Returned = field(default_factory=dict, repr=False)
     _read_result: Callable[[], Returned] | None = field(default=None, repr=False)
 
@@ -81,6 +85,7 @@ class Context:
     def call(self, body: Callable[..., Any], args: Mapping[str, Any]) -> Any:
         """Run a participant's code (`body`). While it runs, `current()` returns this context."""
         token = _current.set(self)
+        self._args = args
         try:
             return require_eager_result(
                 tenancy.call(body, self, typed_values.unwrap(args)), what="its code"
@@ -88,6 +93,9 @@ class Context:
         except asyncio.CancelledError as error:
             # This comes from an event loop that the body ran. It must not stop the worker.
             raise RuntimeError("an asyncio task that the participant ran was cancelled") from error
+        except BaseException as error:
+            attach(error, lambda: secrets_in(typed_values.unwrap(args)))
+            raise
         finally:
             _current.reset(token)
 
@@ -98,7 +106,8 @@ class Context:
 
     def _reject(self, reason: str) -> NoReturn:
         """Fail the attempt because its code has broken one of Concord's rules."""
-        self.refusal = str(reason)
+        secrets = secrets_in(typed_values.unwrap(self._args))
+        self.refusal = secrets.mask_for_storage(str(reason), redact_text)
         raise VotedNo(self.refusal)
 
     def after_commit(self, signature: Signature[Any] | Task[..., Any]) -> None:

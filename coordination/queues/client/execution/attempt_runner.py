@@ -11,7 +11,7 @@ from coordination.kernel.handler_signals import is_rejection
 from coordination.queues.client import acknowledgements, exactly_once
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.handler_call import call_handler
-from coordination.queues.client.handler_failures import capture_failure
+from coordination.queues.client.handler_failures import capture_failure, hiding_secrets
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.postponement import postpone_during_outage, postpone_for
 from coordination.queues.client.tracing import handler_span
@@ -59,7 +59,10 @@ class AttemptRunner:
     def _call(self, attempt: HandlerAttempt) -> None:
         try:
             self._handler(attempt)
-        except Exception as error:
+        except BaseException as error:
+            hiding_secrets(error, [attempt.delivery])
+            if not isinstance(error, Exception):
+                raise
             # Inside the span, which must record no error, and before the connections are reset.
             if postpone_for(attempt, error, atomic=self._handler.atomic) is None:
                 raise

@@ -6,7 +6,7 @@ from django.db import models
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 
-class ExactTextField(models.TextField):  # type: ignore[type-arg]
+class ExactTextField(models.TextField):
     """A text field that compares case-sensitively. MySQL can index it only with a `max_length`."""
 
     def db_type(self, connection: BaseDatabaseWrapper) -> str | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import django.db
 from django.db import connections, transaction
@@ -26,7 +26,6 @@ from .limits import QUERY_S
 
 _CANCELLED = (ErrorKind.TIMEOUT, ErrorKind.CONFLICT)  # a query can deadlock with a migration
 _TIMED_OUT = _("The database query timed out after {seconds} s.")
-_View = TypeVar("_View", bound=Callable[..., Any])
 
 
 class QueryTimeoutError(Exception):
@@ -48,7 +47,7 @@ def is_table_unreadable(error: Exception) -> bool:
     return classify(error) in (ErrorKind.MISSING_SCHEMA, ErrorKind.DENIED)
 
 
-def without_atomic_requests[View: Callable[..., Any]](view: _View) -> _View:
+def without_atomic_requests[View: Callable[..., Any]](view: View) -> View:
     """Exempt a view from `ATOMIC_REQUESTS` on every database.
 
     Otherwise each request would connect to every database that enables the setting.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Any, Final, TypedDict, TypeVar
+from typing import Any, Final, TypedDict
 
 from django.contrib import messages
 
@@ -18,7 +18,6 @@ from coordination.translatable import Text
 
 CONFIRM_CHARS: Final = 6
 _NUMBER_DIGITS_MAX: Final = 18
-_Expected = TypeVar("_Expected")
 
 
 class ActionInputError(Exception):
@@ -113,12 +112,12 @@ class OperatorAction:
 
 def operator_action[Expected](
     audited_as: Action,
-    expected: Callable[[ActionAttempt], _Expected],
+    expected: Callable[[ActionAttempt], Expected],
     *admin: AdminAction,
     preview: Callable[[ActionAttempt], Any] | None = None,
-    confirm: Callable[[ActionAttempt, _Expected], object] | None = None,
+    confirm: Callable[[ActionAttempt, Expected], object] | None = None,
     needs_reason: bool = True,
-) -> Callable[[Callable[[ActionAttempt, _Expected], ActionResult]], OperatorAction]:
+) -> Callable[[Callable[[ActionAttempt, Expected], ActionResult]], OperatorAction]:
     """Declare an action. The decorated function calls `operations` and describes the result.
 
     Args:

@@ -83,8 +83,8 @@ def with_outage_page(
 def _with_atomic_requests(view: Callable[..., Any]) -> Callable[..., Any]:
     """Apply ATOMIC_REQUESTS, except to the databases without which the pages must still open."""
     others = set(connections) - {DEFAULT_DB_ALIAS, conf.current().transactions.using}
-    copy: Any = partial(view)
-    copy._non_atomic_requests = others.union(getattr(view, "_non_atomic_requests", ()))
+    copy: Callable[..., Any] = partial(view)
+    vars(copy)["_non_atomic_requests"] = others.union(getattr(view, "_non_atomic_requests", ()))
     return BaseHandler().make_view_atomic(copy)
 
 

@@ -37,7 +37,7 @@ class RunEnding(NamedTuple):
     def from_json(cls, values: dict[str, Any]) -> Self:
         """Read `to_json`'s values. Raises KeyError, TypeError or ValueError for any others."""
         record = values["once_record"]
-        converted = {
+        converted: dict[str, Any] = {
             "event": MessageEvent[values["event"]],
             "state": values["state"] and CeleryState(values["state"]),
             "once_record": record and OnceRecord(record[0], UUID(record[1])),

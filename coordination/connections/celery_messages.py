@@ -282,4 +282,5 @@ def _load_entity(values: dict[str, Any]) -> Any:
         values["exchange"] = _load_entity(values["exchange"])
     if "name" not in values:
         return binding(**values)
-    return Queue(**values | {"bindings": [_load_entity(each) for each in values["bindings"]]})
+    values["bindings"] = [_load_entity(each) for each in values["bindings"]]
+    return Queue(**values)

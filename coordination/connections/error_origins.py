@@ -4,7 +4,7 @@ Django's errors name neither, and `errors_occurred` is local to a thread and res
 Their tracebacks have both, and reading those costs a successful query nothing.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from traceback import walk_tb
 from typing import Any, Final
 
@@ -78,7 +78,7 @@ def _is_in_autocommit(cursor: CursorWrapper) -> bool:
     return bool(getattr(session, "autocommit", True))  # only psycopg can say no
 
 
-def _frames(error: BaseException) -> Iterator[tuple[str, dict[str, Any]]]:
+def _frames(error: BaseException) -> Iterator[tuple[str, Mapping[str, Any]]]:
     """Yield the function's name and the variables of each frame of `django.db`."""
     for frame, _ in walk_tb(error.__traceback__):
         if str(frame.f_globals.get("__name__")).startswith("django.db."):

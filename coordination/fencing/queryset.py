@@ -5,7 +5,7 @@ Pickled querysets refer to this module and to `_token`, so neither may be rename
 
 from collections.abc import Iterable, Mapping
 from functools import partial
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, Literal, Self
 
 from django.db import models
 from django.db.models.utils import resolve_callables
@@ -25,11 +25,9 @@ from coordination.fencing.tokens import UNFENCED, Token, Way, validate_token
 from coordination.fencing_versions_base.async_writes import awaits_writes
 from coordination.fencing_versions_base.model_introspection import table_of
 
-M = TypeVar("M", bound=models.Model)
-
 
 @awaits_writes
-class FencedQuerySet(models.QuerySet[M]):
+class FencedQuerySet[M: models.Model](models.QuerySet[M]):
     """A queryset whose write methods raise InvalidArgument unless `fenced(grant)` comes first.
 
     `update`, `bulk_update` and `delete` are atomic: a row with a newer token raises StaleToken, and

@@ -1,16 +1,12 @@
 """The manager of a model whose writes check both a lock's fencing token and the row's version."""
 
-from typing import TypeVar
-
 from django.db import models
 
 from coordination.fencing.queryset import FencedManager, FencedQuerySet
 from coordination.versions.queryset import VersionedManager, VersionedQuerySet
 
-M = TypeVar("M", bound=models.Model)
 
-
-class FencedVersionedQuerySet(FencedQuerySet[M], VersionedQuerySet[M]):  # type: ignore[override]
+class FencedVersionedQuerySet[M: models.Model](FencedQuerySet[M], VersionedQuerySet[M]):  # type: ignore[override]
     """A queryset whose writes need a fencing token and also increment the row's version."""
 
 

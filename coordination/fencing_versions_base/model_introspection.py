@@ -38,7 +38,7 @@ def row_key(row: models.Model, owner: type[models.Model]) -> Any:
 
     The key is converted to the Python type that the database would return.
     """
-    return owner._meta.pk.to_python(row._get_pk_val(owner._meta))
+    return owner._meta.pk.to_python(getattr(row, owner._meta.pk.attname))
 
 
 def unguarded_managers(

@@ -42,7 +42,7 @@ def fit_reversal(
         if migration.name == history[0].name:
             drop = partial(_drop_remaining_tables, models.values())
             operations.insert(0, RunSchemaCode(RunSchemaCode.noop, drop, atomic=False))
-        migration.operations = operations  # type: ignore[misc]
+        migration.operations = operations
 
 
 def _state_only(operation: Operation) -> Operation:

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Final, NoReturn
 
 from coordination.runtime.children import signal_actions
+from coordination.runtime.forks import fork
 from coordination.runtime.mutexes import mutex
 from coordination.runtime.shutdown import SIGNALS
 
@@ -98,7 +99,7 @@ def _kill(pid: int) -> int:
 def _fork(main: Callable[[], object], *, closing: socket.socket) -> int:
     flush_output()
     with signal_actions.blocked(SIGNALS):
-        if (pid := os.fork()) == 0:
+        if (pid := fork()) == 0:
             _run_and_exit(main, closing)
     return pid
 

@@ -24,7 +24,8 @@ class SignalSafeSemaphore:
         """Wait up to `timeout` seconds for a permit. Return whether one was acquired."""
         taken: list[None] = []
         try:
-            taken.extend(map(self._free.get, (True,), (timeout,)))  # see `acquire_within`
+            # See `acquire_within`.
+            taken.extend(map(self._free.get, (True,), (timeout,), strict=False))
         except queue.Empty:
             return False
         except BaseException:

@@ -3,14 +3,13 @@
 import json
 import re
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from coordination.exceptions import DecryptionFailed
 from coordination.security import encryption
 from coordination.security.reencryption import ScannedBatch
 
-T = TypeVar("T", bytes, str)
-Replace = Callable[[T], T | None]
+type Replace[T: (bytes, str)] = Callable[[T], T | None]
 """Stores a new value if the old one is unchanged, and returns the value that is stored now."""
 _INNER_KEY_ID = re.compile(rf'{encryption.JSON_MARKER}\\*": ?\\*"\d+:([\w.-]+):')
 """Finds the keys of ciphertexts inside a value, as in a chain with one of Concord's own tasks.

@@ -17,6 +17,7 @@ from coordination.connections.postgresql.pool import drop_all
 from coordination.runtime import clock
 from coordination.runtime.children import exit_handlers, inheritance, start_method
 from coordination.runtime.fork_server import flush_output
+from coordination.runtime.forks import fork
 from coordination.runtime.shutdown import SIGNALS
 
 THREAD_EXIT_S: Final = 0.5
@@ -78,7 +79,7 @@ class ForkedProcess:
             main()
 
         try:
-            self.pid = os.fork()
+            self.pid = fork()
             if self.pid == 0:
                 _run_and_exit(run_child)
         except OSError:

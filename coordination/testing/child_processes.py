@@ -5,7 +5,6 @@ import os
 import signal
 import sqlite3
 import time
-import warnings
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -13,6 +12,7 @@ from typing import Any
 from django.db import connections
 
 from coordination.runtime import clock
+from coordination.runtime.forks import fork
 
 TIMEOUT_S = 60
 POLL_S = 0.01
@@ -66,10 +66,8 @@ class ChildProcess:
 def start(work: Callable[[], Any]) -> ChildProcess:
     """Run `work` in a forked child that opens its own database connections."""
     read_fd, write_fd = os.pipe()
-    with warnings.catch_warnings():
-        # Forking with threads is safe here: the child runs only this module and the participant.
-        warnings.simplefilter("ignore", DeprecationWarning)
-        pid = os.fork()
+    # Forking with threads is safe here: the child runs only this module and the participant.
+    pid = fork()
     if pid != 0:
         os.close(write_fd)
         return ChildProcess(pid, read_fd)

@@ -61,7 +61,7 @@ class VersionAttribute(DeferredAttribute):
         del instance.__dict__[last_read_state.VERSION]
 
 
-class VersionField(models.PositiveBigIntegerField):  # type: ignore[type-arg]
+class VersionField(models.PositiveBigIntegerField):
     """The version column.
 
     It is a subclass so that REST framework can map it to its own serializer field.

@@ -4,7 +4,7 @@ Pickled querysets refer to this module and to `_bumped`, so neither may be renam
 """
 
 from collections.abc import Iterable
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from django.db import models
 from django.db.models import F, QuerySet
@@ -21,11 +21,9 @@ from coordination.versions.client import uncommitted_versions
 from coordination.versions.client.version_check import FIELD, bump
 from coordination.versions.fields import SubmittedVersion
 
-M = TypeVar("M", bound=models.Model)
-
 
 @awaits_writes
-class VersionedQuerySet(models.QuerySet[M]):
+class VersionedQuerySet[M: models.Model](models.QuerySet[M]):
     """A queryset whose writes increment each row's version.
 
     Only `bulk_update` also checks versions, because it writes the values of loaded instances.

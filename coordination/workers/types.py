@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
-from typing import Final
+from typing import Any, Final
 
 from coordination.queues.core.attempt_history import AttemptHistory, known_fields
 from coordination.queues.core.stall_rules import BusyConsumer, QueueStall
@@ -124,7 +124,7 @@ class ProcessStatus:
         """Parse a status from JSON, ignoring fields that newer versions added."""
         data = json.loads(text)
         jobs = tuple(RunningTask(**known_fields(RunningTask, job)) for job in data.get("jobs", ()))
-        rest = {
+        rest: dict[str, Any] = {
             "is_outdated": "is_outdated" not in data,  # 0.7.0 added the field
             "kind": ProcessKind(data["kind"]),
             "queues": tuple(data.get("queues", ())),

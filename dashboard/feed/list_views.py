@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ..format.timestamps import now_ms
 from ..limits import LISTS_REREAD_MS, PAGE_ROWS, UNFINISHED_ROWS, VIEW_ROWS
@@ -15,15 +15,13 @@ from .live_lists import LiveList
 from .shared_views import SharedView
 from .thread_pool import run_query
 
-_Read_co = TypeVar("_Read_co", bound=ListRow, covariant=True)
 
-
-class FirstRowsQuery(Protocol[_Read_co]):
+class FirstRowsQuery[Row: ListRow](Protocol):
     """A query that returns the first rows of a list, and whether more rows follow."""
 
     def __call__(
         self, row_filter: RowFilter, *, now_ms: int, limit: int
-    ) -> tuple[tuple[_Read_co, ...], bool]: ...
+    ) -> tuple[tuple[Row, ...], bool]: ...
 
 
 @dataclass(frozen=True, slots=True)

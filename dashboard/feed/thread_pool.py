@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from coordination.connections.shared_connections import close_idle
 from coordination.connections.thread_pools import StoreThreadPools
@@ -17,25 +17,22 @@ from coordination.connections.thread_pools import StoreThreadPools
 from ..kept_connections import kept_connections
 from ..limits import QUERY_THREADS
 
-_Parameters = ParamSpec("_Parameters")
-_Result = TypeVar("_Result")
-
 _POOLS: Final = StoreThreadPools("feed", max_workers=QUERY_THREADS)
 
 
 async def run_query[**Parameters, Result](
     pool: str,
-    query: Callable[_Parameters, _Result],
-    *args: _Parameters.args,
-    **kwargs: _Parameters.kwargs,
-) -> _Result:
+    query: Callable[Parameters, Result],
+    *args: Parameters.args,
+    **kwargs: Parameters.kwargs,
+) -> Result:
     """Run `query` in a thread of the named pool, and return its result.
 
     A cancelled caller does not wait for the thread, which ends by the deadline of its statement.
     """
     is_cancelled = False
 
-    def run() -> _Result:
+    def run() -> Result:
         try:
             with kept_connections():
                 return query(*args, **kwargs)

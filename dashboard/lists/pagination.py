@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final, Protocol, Self, TypeVar
+from typing import Any, Final, Protocol, Self
 
 from django.db.models import Model, Q, QuerySet
 from django.db.models.functions import Collate
@@ -24,12 +24,8 @@ from .filters import FilterableRow, RowFilter
 # Fetch extra rows for time-dependent filters, because the in-memory test may reject some.
 _OVERFETCH_FACTOR: Final = 2
 
-_Filterable = TypeVar("_Filterable", bound=FilterableRow)
-_Read_co = TypeVar("_Read_co", covariant=True)
-_Cursor_contra = TypeVar("_Cursor_contra", contravariant=True)
 
-
-class PageQuery(Protocol[_Read_co, _Cursor_contra]):
+class PageQuery[Row, Cursor](Protocol):
     """A query for the rows after a cursor, or for the rows before it if `backwards` is set.
 
     Without a cursor, the query returns the first rows of the list.
@@ -38,12 +34,12 @@ class PageQuery(Protocol[_Read_co, _Cursor_contra]):
     def __call__(
         self,
         row_filter: RowFilter,
-        cursor: _Cursor_contra | None,
+        cursor: Cursor | None,
         *,
         backwards: bool,
         now_ms: int,
         limit: int,
-    ) -> Iterable[_Read_co]:
+    ) -> Iterable[Row]:
         """Return at most `limit` rows, nearest to the cursor first. May raise QueryTimeoutError."""
 
 
@@ -147,14 +143,14 @@ def seek(
     )
 
 
-def matching_rows[Filterable: FilterableRow](
+def matching_rows[Row: FilterableRow](
     queryset: QuerySet[Any],
-    read: Callable[[Mapping[str, Any]], _Filterable],
+    read: Callable[[Mapping[str, Any]], Row],
     *,
     row_filter: RowFilter,
     now_ms: int,
     limit: int,
-) -> list[_Filterable]:
+) -> list[Row]:
     """Convert records to rows with `read`, and return the first `limit` that match the filter."""
     batch = limit * _OVERFETCH_FACTOR if row_filter.depends_on_time else limit
     rows = map(read, scan(queryset.values(*columns(queryset.model)), batch))

@@ -10,7 +10,6 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from django.db import connections
 
@@ -19,12 +18,10 @@ from coordination.runtime.clock import monotonic
 from ..kept_connections import kept_connections
 from .last_readings import FigureReading, LastReadings
 
-_Value = TypeVar("_Value")
-
 
 @dataclass(frozen=True, slots=True)
 class _RunningRead[Value]:
-    future: Future[FigureReading[_Value]]
+    future: Future[FigureReading[Value]]
     deadline: float
 
 
@@ -37,12 +34,12 @@ class BackgroundReads[Value]:
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
         self._lock = threading.Lock()
-        self._running: dict[str, _RunningRead[_Value]] = {}
+        self._running: dict[str, _RunningRead[Value]] = {}
         self._readings = LastReadings[Value]()
 
-    def read[_Value](
-        self, reads: Mapping[str, Callable[[], _Value | None]]
-    ) -> dict[str, FigureReading[_Value]]:
+    def read(
+        self, reads: Mapping[str, Callable[[], Value | None]]
+    ) -> dict[str, FigureReading[Value]]:
         """Run the named functions in threads. One that is late or fails gives its last result.
 
         If a function is still running from an earlier call, this call waits for that run, and only
@@ -55,12 +52,12 @@ class BackgroundReads[Value]:
             running = {name: self._running[name] for name in reads}
         return {name: self._wait_for(name, run) for name, run in running.items()}
 
-    def _wait_for[_Value](self, name: str, run: _RunningRead[_Value]) -> FigureReading[_Value]:
+    def _wait_for(self, name: str, run: _RunningRead[Value]) -> FigureReading[Value]:
         wait([run.future], timeout=max(0.0, run.deadline - monotonic()))
         return run.future.result() if run.future.done() else self._readings.last(name)
 
-    def _start[_Value](self, name: str, query: Callable[[], _Value | None]) -> _RunningRead[_Value]:
-        future: Future[FigureReading[_Value]] = Future()
+    def _start(self, name: str, query: Callable[[], Value | None]) -> _RunningRead[Value]:
+        future: Future[FigureReading[Value]] = Future()
         # The thread saves the result, so that a function that is always late still shows values.
         read = partial(self._readings.read, name, query)
         threading.Thread(
@@ -69,7 +66,7 @@ class BackgroundReads[Value]:
         return _RunningRead(future, monotonic() + self._timeout_s)
 
 
-def _run[Value](read: Callable[[], _Value], future: Future[_Value]) -> None:
+def _run[Value](read: Callable[[], Value], future: Future[Value]) -> None:
     try:
         try:
             with kept_connections():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 import django.db
 
@@ -14,7 +14,6 @@ from coordination.exceptions import CoordinationError
 from ..database import QueryTimeoutError
 from ..format.timestamps import now_ms
 
-_Value = TypeVar("_Value")
 _UNREADABLE: Final = (django.db.Error, QueryTimeoutError, CoordinationError)
 
 
@@ -22,7 +21,7 @@ _UNREADABLE: Final = (django.db.Error, QueryTimeoutError, CoordinationError)
 class FigureReading[Value]:
     """A current or outdated value. It is None if no read has succeeded in this process."""
 
-    value: _Value | None = None
+    value: Value | None = None
     last_read_ms: int | None = None
     """When an outdated value was read. None for a current one, so that a reread is no change."""
 
@@ -31,10 +30,10 @@ class LastReadings[Value]:
     """The result of the last successful read for each name."""
 
     def __init__(self) -> None:
-        self._readings: dict[str, FigureReading[_Value]] = {}
+        self._readings: dict[str, FigureReading[Value]] = {}
         conf.when_changed(self._readings.clear)  # the settings decide how errors are masked
 
-    def read[_Value](self, name: str, query: Callable[[], _Value | None]) -> FigureReading[_Value]:
+    def read(self, name: str, query: Callable[[], Value | None]) -> FigureReading[Value]:
         """Return the query's result, or the last one if it returns None or its server fails."""
         started_ms = now_ms()
         try:
@@ -46,6 +45,6 @@ class LastReadings[Value]:
         self._readings[name] = FigureReading(value, last_read_ms=started_ms)
         return FigureReading(value)
 
-    def last[_Value](self, name: str) -> FigureReading[_Value]:
+    def last(self, name: str) -> FigureReading[Value]:
         """Return the last result, marked as outdated."""
         return self._readings.get(name, FigureReading())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote, urlencode
 
 from django.utils.text import format_lazy
@@ -23,7 +23,6 @@ from ..limits import COUNT_MAX, LONG_RUN_MS, WORK_NAMES
 
 WINDOW_S: Final = 15 * 60
 _RANGE: Final = "?range=15m"
-_Item = TypeVar("_Item")
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,8 +108,8 @@ def failing_tasks(summaries: Iterable[TaskSummary]) -> dict[str, TaskSummary]:
 
 
 def _worst_and_latest[Item](
-    worst_first: list[_Item], failed_ms: Callable[[_Item], int | None]
-) -> list[_Item]:
+    worst_first: list[Item], failed_ms: Callable[[Item], int | None]
+) -> list[Item]:
     """Choose the names to list. An incident that has ended must not hide the latest failure."""
     chosen = worst_first[:WORK_NAMES]
     latest = max(worst_first, key=lambda item: failed_ms(item) or 0, default=None)

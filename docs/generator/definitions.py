@@ -112,7 +112,7 @@ def _parameters(arguments: ast.arguments, module: str) -> Iterator[str]:
         yield f"*{arguments.vararg.arg}"
     elif arguments.kwonlyargs:
         yield "*"
-    yield from map(text, arguments.kwonlyargs, arguments.kw_defaults)
+    yield from map(text, arguments.kwonlyargs, arguments.kw_defaults, strict=True)
     # `**unknown: Never` only catches misspelt options.
     if arguments.kwarg and _annotation(arguments.kwarg.annotation) != "Never":
         yield f"**{arguments.kwarg.arg}"

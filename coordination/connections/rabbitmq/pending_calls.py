@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import queue
 from collections.abc import Callable, Generator
-from typing import Any, TypeVar
+from typing import Any
 
 from coordination import runtime
 
-T = TypeVar("T")
 ReplyCallback = Callable[[Any, Exception | None], None]
 
 
@@ -43,7 +42,7 @@ class AmqpReply:
             self._callback = callback
 
 
-Steps = Generator[AmqpReply, Any, T]
+type Steps[T] = Generator[AmqpReply, Any, T]
 
 
 class RabbitMQCall[T]:

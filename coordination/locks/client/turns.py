@@ -5,6 +5,7 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from dataclasses import dataclass, field
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from coordination.connections.django_db import guard_scopes
@@ -34,9 +35,8 @@ class Turns:
     def of(store: LockStore, resource: Resource) -> Turns:
         """Return the turns of the transaction around this coroutine."""
         transaction = guard_scopes.enclosing_transaction()
-        shared = {} if transaction is None else transaction.shared
-        turns: Turns = shared.setdefault((asyncio.get_running_loop(), store, resource), Turns())
-        return turns
+        shared: dict[Any, Turns] = {} if transaction is None else transaction.shared
+        return shared.setdefault((asyncio.get_running_loop(), store, resource), Turns())
 
     async def acquire(
         self,

@@ -179,7 +179,9 @@ def _as_text(tasks: _MatchingTasks) -> str:
     rows: list[tuple[str, ...]] = [("count", *_COLUMNS)]
     rows += [(f"{count:,}", *group) for group, count in sorted(tasks.counts.items())]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "".join("  ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in rows)
+    return "".join(
+        "  ".join(map(str.ljust, row, widths, strict=True)).rstrip() + "\n" for row in rows
+    )
 
 
 def _describe(action: Action, outcome: BulkOutcome) -> str:

@@ -52,7 +52,7 @@ def assign_slots(members: tuple[tuple[str, int], ...]) -> tuple[str, ...]:
     while len(owners) < SLOTS:
         # The first claim of a slot wins. A zero-length `deque` is the fastest way to exhaust an
         # iterator.
-        deque(map(owners.setdefault, islice(claims, SLOTS), claiming), maxlen=0)
+        deque(map(owners.setdefault, islice(claims, SLOTS), claiming, strict=False), maxlen=0)
     _enforce_load_limit(owners, dict(members))
     return tuple(map(owners.__getitem__, range(SLOTS)))
 

@@ -118,7 +118,7 @@ class EventImporter[EventT: TimestampedEvent](ABC):
         """Let a subclass shorten a page of events that would take too long to process."""
         return page
 
-    def after_commit(self, batch: ShardBatch[EventT], events: Sequence[StoreEvent]) -> None:
+    def after_commit(self, batch: ShardBatch[EventT], events: Sequence[StoreEvent]) -> None:  # noqa: B027
         """Let a subclass react once the `events` that it converted from `batch` are committed."""
 
     def step(self) -> int:

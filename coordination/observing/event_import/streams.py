@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from zlib import crc32
 
 
@@ -21,8 +21,6 @@ class TimestampedEvent(Protocol):
     def at_us(self) -> int:
         """The event's time in microseconds, by the store's clock."""
 
-
-EventT = TypeVar("EventT", bound=TimestampedEvent)
 
 # The classes with one instance per event are not frozen, because that is slower to build.
 
@@ -140,7 +138,7 @@ class ShardBatch[EventT: TimestampedEvent]:
         return self.end.generation != self.start.generation
 
 
-class EventSource(Protocol[EventT]):
+class EventSource[EventT: TimestampedEvent](Protocol):
     """The event streams of one store. Methods raise StoreUnavailable or OutcomeUnknown."""
 
     alias: str

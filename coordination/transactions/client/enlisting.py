@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from inspect import Parameter
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, Concatenate, Protocol, overload
 
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.callables import signature
@@ -11,20 +11,16 @@ from coordination.transactions.core.steps import Step
 from coordination.transactions.participants import registry
 from coordination.transactions.participants.context import Context
 
-P = ParamSpec("P")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
+
+class _HasAction[**P, R](Protocol):
+    def action(self, ctx: Context, /, *values: P.args, **args: P.kwargs) -> R: ...
 
 
-class _HasAction(Protocol[P, R_co]):
-    def action(self, ctx: Context, /, *values: P.args, **args: P.kwargs) -> R_co: ...
+class _HasReserve[**P, R](Protocol):
+    def reserve(self, ctx: Context, /, *values: P.args, **args: P.kwargs) -> R: ...
 
 
-class _HasReserve(Protocol[P, R_co]):
-    def reserve(self, ctx: Context, /, *values: P.args, **args: P.kwargs) -> R_co: ...
-
-
-_Code = (
+type _Code[R] = (
     type[_HasAction[..., R]] | type[_HasReserve[..., R]] | Callable[Concatenate[Context, ...], R]
 )
 

@@ -75,7 +75,7 @@ def test_transaction_of_any_age_sends_only_what_it_commits(outbox, shop, clocks,
         outbox.delay("first")
         with rolled_back():
             outbox.delay("savepoint")
-        savepoint = transaction.savepoint()
+        savepoint = transaction.get_connection().savepoint()
         outbox.delay("manual savepoint")
         transaction.savepoint_rollback(savepoint)
         grow_old()
@@ -99,7 +99,8 @@ def test_caller_skips_the_rows_that_another_sender_has(outbox, shop, clocks, mon
     monkeypatch.setattr(uncommitted, "hit", overtake_caller)
     with transaction.atomic():
         outbox.delay("leased", "lease ended", "sent", "running", "succeeded", "discarded", "free")
-        transaction.savepoint_rollback(transaction.savepoint())  # so the caller reads its rows
+        # After a rollback, the caller reads its rows.
+        transaction.savepoint_rollback(transaction.get_connection().savepoint())
         clocks.now_s += age_s
 
     assert shop.waiting() == (["free"] if age_s < OLD_S else ["lease ended", "free"])

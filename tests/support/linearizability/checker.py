@@ -9,9 +9,7 @@ response may have taken effect at any time after it began, or never.
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 from math import inf
-from typing import Protocol, TypeVar
-
-S = TypeVar("S", bound=Hashable)
+from typing import Protocol
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +41,7 @@ class RecordedCall:
         return f"{self.process} {self.what}{token} → {self.answer} [{self.began:.6f}, {ended}]"
 
 
-class SequentialModel(Protocol[S]):
+class SequentialModel[S: Hashable](Protocol):
     """A model of how an object, such as a lock, must behave if its calls run one at a time."""
 
     def initial(self) -> S:

@@ -34,7 +34,7 @@ class WithOwnUpdate(WithMixin):
 
 class Batch(serializers.ListSerializer):
     def update(self, instances, validated_data):
-        return list(map(self.child.update, instances, validated_data))
+        return list(map(self.child.update, instances, validated_data, strict=True))
 
 
 def call(serializer, method, data=None, pk=1, encoding="json"):

@@ -70,7 +70,7 @@ class Sentinels:
         connection = pool.acquire(until)
         reply: list[bytes] | None
         try:
-            reply = connection.call(
+            reply: list[bytes] | None = connection.call(
                 "SENTINEL", "get-master-addr-by-name", self._service, until=until
             )
         except BaseException:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from coordination import runtime
 from coordination.connections.thread_pools import StoreThreadPools
@@ -29,8 +29,7 @@ MAX_CONCURRENT_CALLS = 32
 The limit is per acceptor, so a frozen acceptor blocks only its own threads.
 """
 
-T = TypeVar("T")
-AcceptorCall = Callable[[Acceptor, int], T]
+type AcceptorCall[T] = Callable[[Acceptor, int], T]
 StartRequest = Callable[[Acceptor, Callable[[], None]], PendingAcceptorRequest | None]
 _threads = StoreThreadPools("consensus", max_workers=MAX_CONCURRENT_CALLS)
 

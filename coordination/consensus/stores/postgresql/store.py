@@ -6,7 +6,7 @@ a rollback of the caller's transaction cannot undo a register's write.
 
 import json
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, cast
 
 from coordination.connections.postgresql.pool import (
     CONNECT_MS,
@@ -88,13 +88,12 @@ class PostgresRegisters:
     ) -> str | None:
         params: tuple[Value, ...] = (register.period, register.key, *more)
         limit = self.deadline_ms if deadline_ms is None else deadline_ms
-        value: str | None
         ((floor, value),) = retry_if_unknown(
             lambda left_ms: self._pool.rows(sql, params, deadline_ms=left_ms), deadline_ms=limit
         )
         if floor is not None:
             raise forgotten_error(int(floor), register, store=self.alias)
-        return value
+        return cast("str | None", value)
 
 
 def _parse_result(row: Row) -> RegisterResult:

@@ -69,9 +69,9 @@ _FIELDS = tuple(ClaimRecord.__dataclass_fields__)
 def decode_record(data: bytes) -> ClaimRecord:
     """Decode the data in the node of a holder or waiter."""
     fields = dict(zip(_FIELDS, json.loads(data), strict=True))
-    return ClaimRecord(
-        **fields | {"mode": LockMode(fields["mode"]), "state": ClaimState(fields["state"])}
-    )
+    fields["mode"] = LockMode(fields["mode"])
+    fields["state"] = ClaimState(fields["state"])
+    return ClaimRecord(**fields)
 
 
 def waiter_record(request: LockRequest, *, waiter_ttl_ms: int) -> ClaimRecord:

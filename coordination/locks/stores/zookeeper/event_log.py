@@ -370,5 +370,6 @@ class LockEventLog:
                 replies = op.send(*(GetData(f"{path}/{name}") for name in batch))
                 for name, reply in zip(batch, replies, strict=True):
                     if not isinstance(reply, ZooKeeperRefused):  # deleted by a concurrent trim
-                        entries.append((start + int(name), *reply))
+                        data, stat = reply
+                        entries.append((start + int(name), data, stat))
         return entries

@@ -98,12 +98,11 @@ class RedisDeliveryState:
         self, queue: str, op: str, content: str, result_ttl_ms: int, *, deadline_ms: int | None
     ) -> str:
         key = self._key(queue, f"op:{op}")
-        first: bytes
         _, first = self._store.pipeline(
             [("SET", key, content, "NX", "PX", result_ttl_ms), ("GET", key)],
             deadline_ms=deadline_ms,
         )
-        return first.decode()
+        return str(first, "utf-8")
 
     def start_attempts(
         self,

@@ -155,7 +155,7 @@ class QueueTransaction:
         earlier one of its group is ready, delayed or in flight.
         """
         for given, seq in zip(rows, self.allocate_seqs(len(rows)), strict=True):
-            row = given | {"queue_id": self.id, "seq": seq}
+            row: Row = given | {"queue_id": self.id, "seq": seq}
             if row["grp"] and self.head_of_group(row["grp"]):
                 row |= {"stage": MessageStage.WAITING_FOR_GROUP, "sort": 0}
             else:

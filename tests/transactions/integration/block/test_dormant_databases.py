@@ -231,7 +231,6 @@ def test_first_access_in_a_test_case():
         assert amount("bank_a") == 100
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_first_access_in_a_forked_child_is_rejected():
     def write():
         with pytest.raises(TransactionManagementError, match="forked inside atomic"):

@@ -30,6 +30,18 @@ READS = frozenset(
 Such a statement still counts as a write if it embeds one or locks rows, as `WITH ... UPDATE` and
 `SELECT ... FOR UPDATE` do.
 """
+_HARMLESS = READS | {"lock", "listen", "unlisten", "analyze", "describe", "prepare", "deallocate"}
+_NAMING_A_TABLE = _COMMON_WRITES | {"merge", "replace"}
+_UPDATE_WITHOUT_TABLE = re.compile(r"\b(?:FOR|KEY|DO|THEN)\s+UPDATE\b", re.IGNORECASE)
+_CHANGE = re.compile(
+    r"""
+    (?<![.\w$"])
+    (?: INTO (?!\s*@) | UPDATE (?:\s+OR\s+\w+)? | DELETE\s+FROM | (?<!SHOW\s)CREATE ) (?![\w$])
+    \s* (?:ONLY\s+)? (?: "?[\w$]+"? \s*\.\s* )* "? (?P<table> [\w$]* )
+    """,
+    re.IGNORECASE | re.VERBOSE,
+)
+_COPY_OUT = re.compile(r"\bTO\s+STDOUT\b", re.IGNORECASE)
 
 
 def writes(text: str, vendor: str = sql_lexer.POSTGRESQL) -> bool:
@@ -37,13 +49,41 @@ def writes(text: str, vendor: str = sql_lexer.POSTGRESQL) -> bool:
 
     A statement with an unknown first keyword counts as a write.
     """
-    if _first_keyword(text) in _COMMON_WRITES:
+    if is_plain_write(text):
         return True  # skip scanning a statement that may be long
     bare = _QUOTED_NAME.sub(" ", sql_lexer.split(text, vendor).code)
     keywords = (_first_keyword(statement) for statement in bare.split(";"))
     return _EMBEDDED_WRITE.search(bare) is not None or any(
         keyword and keyword not in READS for keyword in keywords
     )
+
+
+def is_plain_write(text: str) -> bool:
+    """Return whether the SQL begins with INSERT, UPDATE or DELETE."""
+    return _first_keyword(text) in _COMMON_WRITES
+
+
+def changed_tables(text: str, vendor: str = sql_lexer.POSTGRESQL) -> set[str]:
+    """Return the tables that the SQL changes, in lower case. A row lock is no change.
+
+    A change without a known table, as by DDL or CALL, adds a name that is not a table's. Writes
+    inside called functions are not seen.
+    """
+    tables: set[str] = set()
+    for statement in sql_lexer.split(text, vendor).code.split(";"):
+        changes = _CHANGE.finditer(_UPDATE_WITHOUT_TABLE.sub(" ", statement))
+        named = {change["table"].lower() for change in changes}
+        tables |= named
+        keyword = _first_keyword(statement)
+        if keyword == "copy":
+            is_complete = _COPY_OUT.search(statement) is not None
+        elif keyword in _NAMING_A_TABLE:
+            is_complete = bool(named)
+        else:
+            is_complete = not keyword or keyword in _HARMLESS
+        if not is_complete:
+            tables.add("")
+    return tables
 
 
 def may_wait_for_lock(text: str) -> bool:

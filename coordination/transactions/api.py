@@ -2,12 +2,15 @@
 transaction.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, Literal, Never, Self
 
 from coordination import conf
 from coordination.connections.celery_names import Signature, Task
+from coordination.connections.django_db import stray_writes
+from coordination.connections.django_db.stray_writes import WriteWatch
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import durations, names
@@ -28,7 +31,6 @@ from coordination.transactions.client.options import (
     validate_key,
     validate_wait,
 )
-from coordination.transactions.client.stray_writes import WriteWatch, watch_enlisting
 from coordination.transactions.client.supervision import is_interruption
 from coordination.transactions.core.steps import Step
 from coordination.transactions.core.types import (
@@ -114,7 +116,8 @@ class DistributedTransaction(Enlisting):
         key was used with other arguments. Raises StoreUnavailable or OutcomeUnknown if the
         coordinator's database fails.
         """
-        self._driver.submit()
+        with self._handing_over():
+            self._driver.submit()
         return self.gid
 
     def cancel(self, reason: str = "cancelled by its caller") -> str | None:
@@ -124,7 +127,8 @@ class DistributedTransaction(Enlisting):
         decides: its only participant, a last resource or a pivot. Call `result` to learn that
         outcome.
         """
-        return self._driver.cancel(note_text(reason, what="reason"))
+        with stray_writes.unwatched():  # inline participants may be undone in this thread
+            return self._driver.cancel(note_text(reason, what="reason"))
 
     def result(self, until: Until = "decided", wait: Seconds = 10) -> str:
         """Wait for the outcome and return "committed" or "aborted".
@@ -135,7 +139,8 @@ class DistributedTransaction(Enlisting):
         and InvalidArgument if the transaction was not submitted.
         """
         require_no_event_loop("result()", "await aresult()")
-        return self._driver.result(parse_until(until), wait)
+        with stray_writes.unwatched():
+            return self._driver.result(parse_until(until), wait)
 
     # Context managers
 
@@ -144,9 +149,7 @@ class DistributedTransaction(Enlisting):
         driver.check_can_begin()
         if driver.options.wait:
             driver.abort_if_interrupted()
-        self._write_watch = watch_enlisting(
-            self.name, lambda: driver.draft.is_open and not driver.is_sent
-        )
+        self._watch_writes()
         return self
 
     def __exit__(
@@ -190,22 +193,53 @@ class DistributedTransaction(Enlisting):
         The whole call, including any branches that run inline in this process, uses one thread of a
         thread pool.
         """
-        await self._driver.asubmit()
+        with self._handing_over():
+            await self._driver.asubmit()
         return self.gid
 
     async def aresult(self, until: Until = "decided", wait: Seconds = 10) -> str:
         """Async version of `result`. It does not occupy a thread while it waits."""
-        return await self._driver.aresult(parse_until(until), wait)
+        with stray_writes.unwatched():
+            return await self._driver.aresult(parse_until(until), wait)
 
     # Internals
 
     def _make_driver(self, options: TransactionOptions) -> TransactionDriver:
         return TransactionDriver(EnlistmentRules(options))
 
+    def _watch_writes(self) -> None:
+        self._require_outermost()
+        self._write_watch = WriteWatch(f"distributed_transaction({self.name!r})", _advise)
+
+    def _require_outermost(self) -> None:
+        """Raise InvalidArgument inside another transaction, whose abort would not undo this one."""
+        for watch in stray_writes.current():
+            if watch is not self._write_watch:
+                raise InvalidArgument(
+                    f"transaction {self.name!r} cannot begin inside {watch.label}, because it "
+                    "would stay committed after an abort of that one. Enlist its participants in "
+                    "the outer transaction, or begin it after the outer one has ended.",
+                    name=self.name,
+                )
+
+    @contextmanager
+    def _handing_over(self) -> Iterator[None]:
+        """Let inline participants and their hooks write during a `submit` inside the block."""
+        self._require_outermost()
+        with stray_writes.unwatched():
+            yield
+
     def _stop_watching_writes(self) -> None:
         if self._write_watch is not None:
             self._write_watch.stop()
             self._write_watch = None
+
+
+def _advise(alias: str) -> str:
+    return (
+        "That block only enlists: use tx.enlist(), tx.publish() or tx.add(), move the write out of "
+        f"the block, or replace the block with distributed_atomic({alias!r}), which it would join."
+    )
 
 
 class NestedTransaction(DistributedTransaction):
@@ -265,6 +299,9 @@ class NestedTransaction(DistributedTransaction):
         """Async version of `submit`."""
         return await aio.in_thread(self.submit)  # only a thread knows the caller's tenant
 
+    def _watch_writes(self) -> None:
+        """Watch nothing, because the participant's writes are part of the outer transaction."""
+
     def _make_driver(self, options: TransactionOptions) -> TransactionDriver:
         self._rules = NestedRules(options, self._outer.gid)
         return TransactionDriver(self._rules, outer_gid=self._outer.gid)
@@ -309,6 +346,9 @@ def distributed_transaction(
 
     Inside a participant's body, the new transaction joins the outer one, shares its outcome and
     accepts no option except `wait`.
+
+    A write inside the `with` statement raises TransactionManagementError, unless it has its own
+    `atomic(durable=True)`.
 
     Raises InvalidArgument (also for an unknown option) or InvalidName.
     """

@@ -36,7 +36,7 @@ from coordination.caches.core.types import CacheEntry, StoredValue
 from coordination.caches.stores.redis.store import SHARDS, pages, prefix_of, shard_of
 from coordination.caches.stores.redis.write_back.journal import WriteBackJournal
 from coordination.caches.stores.redis.write_back.store import EVICTED_MS, JournalValueStore
-from coordination.connections.django_db import tenants
+from coordination.connections.django_db import stray_writes, tenants
 from coordination.connections.django_db.database import in_transaction
 from coordination.connections.django_db.testcase import is_innermost
 from coordination.connections.redis.store import RedisStore
@@ -194,7 +194,8 @@ class WriteBackTiers(Tiers):
         """
         step = partial(flusher.step, shards)
         # Use the public schema, as `concord flush` does: the journal has every tenant's changes.
-        with tenants.activated({}):
+        # Those changes are not the caller's, so its distributed transaction must not reject them.
+        with tenants.activated({}), stray_writes.unwatched():
             return (
                 run_outside_transaction(step, using=self.source_adapter.using)
                 if self._in_transaction(self.source_adapter.using)

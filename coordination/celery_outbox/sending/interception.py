@@ -5,7 +5,7 @@ Celery still builds and routes the message, and sends its signals, in the caller
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
@@ -32,8 +32,9 @@ from coordination.connections import (
     thread_pools,
 )
 from coordination.connections.celery_messages import RecordingProducer
-from coordination.connections.django_db import atomic_blocks, testcase
+from coordination.connections.django_db import atomic_blocks, stray_writes, testcase
 from coordination.connections.django_db.async_connection_thread import outside_event_loop
+from coordination.connections.django_db.stray_writes import WriteWatch
 from coordination.runtime import testmode
 
 _POSITIONAL: Final = tuple(inspect.signature(Celery.send_task).parameters)[2:]
@@ -68,7 +69,7 @@ def _send_task(app: Any, send_task: Callable[..., Any], name: str, *args: Any, *
     options = dict(zip(_POSITIONAL, args, strict=False)) | given
     if not covers(name) or not _uses_projects_broker(app, options):
         return send_task(name, *args, **given)
-    using = _in_callers_transaction(_database_to_join)
+    using = _in_callers_transaction(partial(_database_to_join, stray_writes.current()))
     is_mocked = not hasattr(send_task, "__self__")
     if testmode.active() and (using is None or is_mocked):
         return send_task(name, *args, **given)
@@ -133,8 +134,9 @@ def _in_atomic_around_loop[T](call: Callable[[], T]) -> T:
     return call()
 
 
-def _database_to_join() -> str | None:
+def _database_to_join(watches: Sequence[WriteWatch]) -> str | None:
     using = transactions.open_database()
+    stray_writes.require_joined(using, "The message of this Celery task", watches)
     # The transaction of a TestCase never commits.
     is_test_case = using is not None and testcase.wraps(connections[using])
     return None if is_test_case else using

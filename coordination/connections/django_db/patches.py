@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import ContextDecorator
 from functools import cache, partial, wraps
+from operator import attrgetter
 from pkgutil import resolve_name
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
@@ -129,6 +130,7 @@ def commit_is_intercepted(using: str) -> bool:
 
 _error_listeners: list[Callable[[Any, Exception], None]] = []
 _statement_checks: list[Callable[[Any, object], None]] = []
+_driver_call_checks: list[Callable[[Any, object], None]] = []
 
 
 def run_unlogged(connection: Any, call: Callable[..., Any], *args: Any) -> Any:
@@ -205,6 +207,47 @@ def _wrap_statements() -> None:
         return callproc(cursor, *args, **kwargs)
 
     CursorWrapper.callproc = checked_call  # type: ignore[method-assign,assignment]
+
+
+@cache
+def before_each_driver_call(check: Callable[[Any, object], None]) -> None:
+    """Like `before_each_statement`, for a cursor's `copy()`, `stream()` and `executescript()`.
+
+    Django's cursors forward those to the driver, past every `execute_wrapper()`.
+    """
+    _driver_call_checks.append(check)
+    _wrap_driver_calls()
+
+
+class _Computed:
+    """Like `property`, but an instance can still replace the attribute, as tracers do."""
+
+    def __init__(self, compute: Callable[[Any], Any]) -> None:
+        self._compute = compute
+
+    def __get__(self, instance: Any, owner: type | None = None) -> Any:
+        return self if instance is None else self._compute(instance)
+
+
+@cache
+def _wrap_driver_calls() -> None:
+    def checking(find_method: Callable[[Any], Callable[..., Any]], keyword: str) -> object:
+        def bind(cursor: CursorWrapper) -> Callable[..., Any]:
+            method = find_method(cursor)  # AttributeError if the driver lacks it
+
+            def checked(*args: Any, **kwargs: Any) -> Any:
+                for check in _driver_call_checks:
+                    check(cursor.db, args[0] if args else kwargs.get(keyword, ""))
+                return method(*args, **kwargs)
+
+            return checked
+
+        return _Computed(bind)
+
+    for name, keyword in {"copy": "statement", "stream": "query", "executescript": ""}.items():
+        setattr(CursorWrapper, name, checking(attrgetter(f"cursor.{name}"), keyword))
+    debug_cursors = resolve_name("django.db.backends.postgresql.base:CursorDebugWrapper")
+    debug_cursors.copy = checking(debug_cursors.copy.__get__, "statement")
 
 
 @cache

@@ -3,6 +3,7 @@
 import inspect
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import wraps
 from types import TracebackType
@@ -10,6 +11,7 @@ from typing import Never
 
 from django.db import connections
 
+from coordination.connections.django_db import stray_writes
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import durations, names
 from coordination.kernel.durations import Seconds
@@ -70,6 +72,10 @@ class DistributedAtomic:
             if alias not in connections.settings:
                 raise InvalidArgument(unknown_message("database", alias, connections), store=alias)
         block = open_block.enclosing(self.aliases)
+        if not self.durable:  # its participants and messages would bypass the checks of writes
+            using = self.aliases[0] if block is None else next(iter(block.databases))
+            what = "The commit of a distributed_atomic() without durable=True"
+            stray_writes.require_joined(using, what)
         if block is None:
             name = self.name or labels.of_caller(sys._getframe(1))
             block = OpenBlock(name=name, deadline_ms=self.deadline_ms)
@@ -78,6 +84,8 @@ class DistributedAtomic:
         handle = block.handle
         waiting_statements.watch(self.aliases)
         block.enter(self.aliases, savepoint=self.savepoint)
+        if self.durable:
+            stray_writes.begin_durable(connections[self.aliases[0]])
         return handle
 
     def __exit__(
@@ -88,7 +96,9 @@ class DistributedAtomic:
     ) -> None:
         connection = connections[self.aliases[0]]
         block = open_block.of(connection)
-        if block is not None:  # a child that was forked inside the block has new connections
+        if block is None:  # a child that was forked inside the block has new connections
+            return
+        with stray_writes.ending_durable(connection) if self.durable else nullcontext():
             block.exit(connection.alias, error)
 
 
@@ -113,6 +123,9 @@ def distributed_atomic(
     Leaving the `with` statement raises Django's own error if a database rejects the commit, and
     TransactionAborted after the deadline or a participant's no vote. After OutcomeUnknown, the work
     still commits or rolls back as a whole.
+
+    A write to another database raises TransactionManagementError, unless it has its own
+    `atomic(durable=True)`.
     """
     for option in unknown:
         if option == "using":

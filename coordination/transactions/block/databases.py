@@ -25,12 +25,12 @@ from coordination.connections.django_db.deadlines import (
 )
 from coordination.connections.django_db.lazy_transaction import LazyTransaction
 from coordination.connections.django_db.lifecycle import expire_if_read_only, is_pooled
+from coordination.connections.django_db.stray_writes import sql_text
 from coordination.connections.django_db.transaction_events import CommitGroup, CommitHook
 from coordination.connections.shared_connections import borrowed_sessions
 from coordination.kernel import sql_write_detection
 from coordination.runtime import clock
 from coordination.transactions.block.inspection import Inspector
-from coordination.transactions.branches.cross_database_guard import sql_text
 from coordination.transactions.branches.xa_attempt import MustRollBack
 from coordination.transactions.core.block_states import (
     ENDED,
@@ -77,6 +77,10 @@ class BlockDatabase:
         self.is_in_test_case = testcase.wraps(connection)
         self.written_depth = 0
         """The deepest open level in which the text of a statement showed a write."""
+        self._applied_levels: set[int] = set()
+        """The open levels that have a write which has not failed, by the text of statements."""
+        self._is_first_write = False
+        """Whether the latest statement has added its level to those."""
         self.has_messages = False
         """Whether the block's messages and tasks are here. Known only when the block ends."""
         self.is_named = False
@@ -142,6 +146,11 @@ class BlockDatabase:
     def has_seen_write(self) -> bool:
         """Return whether the text of a statement showed a write. PostgreSQL knows of more."""
         return self.written_depth > 0
+
+    @property
+    def has_applied_write(self) -> bool:
+        """Return whether the text of a statement that succeeded in this level showed a write."""
+        return self.depth in self._applied_levels
 
     @property
     def is_used(self) -> bool:
@@ -224,6 +233,13 @@ class BlockDatabase:
         self.statement_started = clock.monotonic()
         if self._block is not None:
             self._block.on_statement(self, sql)
+        self._is_first_write = (
+            not self.has_applied_write
+            and isinstance(sql, str)
+            and sql_write_detection.is_plain_write(sql)
+        )
+        if self._is_first_write:
+            self._applied_levels.add(self.depth)
         if not isinstance(sql, str):
             if sql is not None and self.connection.vendor == "postgresql":
                 self.inspector.watch(sql_text(sql))
@@ -241,6 +257,8 @@ class BlockDatabase:
 
     def note_error(self, error: BaseException) -> None:
         """Remember an error of the database, unless it merely follows from the previous one."""
+        if self._is_first_write:
+            self._applied_levels.discard(self.depth)
         is_lost = self.state is JOINED and classify(self._error) is ErrorKind.UNREACHABLE
         if not is_lost and sqlstate_of(error) != sqlstates.IN_FAILED_TRANSACTION:
             self._error = error
@@ -321,6 +339,11 @@ class BlockDatabase:
 
     def exit(self, error: BaseException | None) -> None:
         """Leave the innermost level: commit it, or roll it back because of `error`."""
+        self._is_first_write = False
+        if self.has_applied_write:
+            self._applied_levels.remove(self.depth)
+            if error is None:
+                self._applied_levels.add(self.depth - 1)
         leave = self._exits.pop()
         self.written_depth = min(self.written_depth, len(self._exits))
         try:

@@ -14,6 +14,7 @@ from coordination.connections.django_db import (
     commit_guards,
     guard_scopes,
     patches,
+    stray_writes,
     testcase,
     transaction_events,
 )
@@ -49,6 +50,8 @@ def _enter(inner: AtomicMethods, atomic: Any) -> None:
         inner.enter(atomic)
     else:
         _begin_transaction(inner, atomic, connection)
+    if atomic.durable:
+        stray_writes.begin_durable(connection)
 
 
 def _begin_transaction(inner: AtomicMethods, atomic: Any, connection: Any) -> None:
@@ -74,6 +77,10 @@ def _exit(
     trace: TracebackType | None,
 ) -> None:
     connection = connections[atomic.using or DEFAULT_DB_ALIAS]
+    if atomic.durable and stray_writes.current():
+        with stray_writes.ending_durable(connection):
+            _exit(inner, atomic, kind, error, trace)
+        return
     block: Any = transaction_events.group_of(connection)
     if block is None:
         blocks: list[Any] = connection.atomic_blocks

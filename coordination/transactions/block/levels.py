@@ -146,7 +146,7 @@ class Levels:
         if error is None and marked:
             error = MustRollBack("one database was marked for rollback")
             if named is not None and any(named.connection.savepoint_ids[-1:]):
-                discarded = self.writes_to_discard()
+                discarded = self.writes_to_discard(named=(named.alias,))
             self.cause.find()
         elif error is not None and named is not None:
             self.cause.blame(named, error)
@@ -157,18 +157,22 @@ class Levels:
         self.alone(_exit_all, ordered, error, self.is_observed)
         self.marked_by_level = self._marked() - own_marks
         self.cause.expire()
-        if discarded is not None:
-            discarded.report()
-        self._run_after_savepoint()
+        try:
+            if discarded is not None:
+                discarded.require_none()
+        finally:
+            self._run_after_savepoint()
 
     def _run_after_savepoint(self) -> None:
         while self.after_savepoint:
             self.after_savepoint.pop(0)()
 
-    def writes_to_discard(self) -> DiscardedWrites | None:
-        """Return the writes of the other databases, if a swallowed error prevents a commit."""
+    def writes_to_discard(self, *, named: Container[str]) -> DiscardedWrites | None:
+        """Return the writes at stake, if a swallowed error prevents the commit of a level."""
         failure = self.cause.find()
-        return None if failure is None else DiscardedWrites(failure, self.members.values())
+        if failure is None:
+            return None
+        return DiscardedWrites(failure, self.members.values(), named=named)
 
     def postgresql_connections(self) -> list[Any]:
         """Return the PostgreSQL connections on which the block has a transaction."""

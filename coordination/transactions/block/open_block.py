@@ -31,6 +31,7 @@ from coordination.connections.django_db import (
 from coordination.connections.django_db.deadlines import set_block_limit
 from coordination.connections.django_db.errors import DeadlockDetected, as_database_error
 from coordination.connections.django_db.patches import AtomicMethods
+from coordination.connections.django_db.stray_writes import WriteWatch
 from coordination.connections.django_db.transaction_events import OutboxWrite
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.runtime import clock, deadlines
@@ -49,7 +50,6 @@ from coordination.transactions.block.messages import BlockMessages
 from coordination.transactions.block.pool_order import PoolOrder
 from coordination.transactions.block.visibility import Visibility
 from coordination.transactions.branches.xa_attempt import TIMEOUT_MS_MAX
-from coordination.transactions.client.stray_writes import WriteWatch
 from coordination.transactions.core.endings import EndingCount
 from coordination.transactions.endings import error_lines, reporter
 from coordination.transactions.errors import aborted_error
@@ -245,7 +245,8 @@ class OpenBlock:
             raise
         if self._write_watch is None:
             self._watched_depth = self._levels.depth
-            self._write_watch = WriteWatch(self._stray_write_warning)
+            label = f"the distributed_atomic() block {self.name!r}"
+            self._write_watch = WriteWatch(label, self._advise, block=self)
 
     def _enter(self, aliases: Sequence[str], savepoint: bool) -> None:
         named = [connections[alias] for alias in aliases]
@@ -351,14 +352,18 @@ class OpenBlock:
             self._deadlock = error_lines.of_exception(error)
             raise
 
-    def _stray_write_warning(self, using: str) -> str | None:
-        if not self._is_open or using in self.databases:
-            return None
-        return (
-            f"This write to database {using!r} is not part of the distributed_atomic() block "
-            f"{self.name!r}: it remains even if the block rolls back. Add {using!r} to the block's "
-            "aliases, or move the write out of the block."
-        )
+    def _advise(self, alias: str) -> str:
+        if self._levels.covers(alias):
+            return (
+                "It uses another connection than the block. Make it in the block's thread, which "
+                "async code reaches through async_to_sync() and sync_to_async()."
+            )
+        return f"Add {alias!r} to the block's aliases, or move the write out of the block."
+
+    def _stop_watching_writes(self) -> None:
+        if self._write_watch is not None:
+            self._write_watch.stop()
+            self._write_watch = None
 
     # Leaving
 
@@ -374,9 +379,8 @@ class OpenBlock:
 
     def exit(self, using: str, error: BaseException | None) -> None:
         """Leave one level, which names the database `using`. `error` has ended it, if any."""
-        if self._write_watch is not None and self._levels.depth == self._watched_depth:
-            self._write_watch.stop()
-            self._write_watch = None
+        if self._levels.depth == self._watched_depth:
+            self._stop_watching_writes()
         self._levels.note_exit(using)
         if self._levels.depth > 1:
             self._levels.exit(error, self.databases[using])
@@ -390,7 +394,7 @@ class OpenBlock:
             if self._wants_commit(error):
                 self._commit(ending)
             elif error is None:
-                discarded = self._levels.writes_to_discard()
+                discarded = self._levels.writes_to_discard(named=(using, *self._request_aliases))
                 lost = self._levels.cause.lost_session_error()
         except BaseException as failure:
             error = failure
@@ -401,7 +405,7 @@ class OpenBlock:
         finally:
             self._close(ending, error)
         if discarded is not None:
-            discarded.report()
+            discarded.require_none()
         if lost is not None:
             raise lost
 
@@ -411,6 +415,7 @@ class OpenBlock:
 
     def _ending(self) -> BlockEnding:
         self._is_open = False
+        self._stop_watching_writes()
         guard_scopes.end_transaction(self)
         self._levels.dormant.close()
         if self._handle is not None:

@@ -1,19 +1,17 @@
-"""Report the writes that a level discards because its code swallowed another database's error."""
+"""Raises if a level discards writes because its code swallowed another database's error."""
 
-import logging
-from collections.abc import Collection
+from collections.abc import Collection, Container
 from dataclasses import dataclass
 from typing import Any
 
 import django.db
+from django.db.transaction import TransactionManagementError
 
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db import atomic_blocks
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.errors import DatabaseUnavailable, TransactionLost
 from coordination.transactions.block.databases import BlockDatabase
-
-logger = logging.getLogger(__name__)
 
 # The transaction, and each open savepoint, locks an id of its own once it has written.
 _COUNT_WRITTEN_LEVELS = """
@@ -89,20 +87,27 @@ class RollbackCause:
 
 
 class DiscardedWrites:
-    """Create this before a level rolls back without an exception, and `report` afterwards."""
+    """Create this before a level rolls back without an exception; call `require_none` after."""
 
-    def __init__(self, failure: FirstFailure, members: Collection[BlockDatabase]) -> None:
+    def __init__(
+        self, failure: FirstFailure, members: Collection[BlockDatabase], *, named: Container[str]
+    ) -> None:
+        """`named` has the aliases that the level names, which Django too rolls back silently."""
         self._failure = failure
-        others = [member for member in members if member is not failure.member]
+        failed = failure.member
+        others = [member for member in members if member is not failed]
         self._before = {member: _written_levels(member) for member in others if member.is_used}
+        self._loses_earlier_writes = failed.alias not in named and failed.has_applied_write
 
-    def report(self) -> None:
-        """Log a warning if writes are gone, or raise if the failed database was unreachable."""
+    def require_none(self) -> None:
+        """Raise if writes are gone: TransactionManagementError, or DatabaseUnavailable."""
         discarded = [
             repr(member.alias)
             for member, before in self._before.items()
             if before and _written_levels(member) < before
         ]
+        if self._loses_earlier_writes:
+            discarded.append(repr(self._failure.member.alias))
         if not discarded:
             return
         alias = self._failure.member.alias
@@ -115,7 +120,7 @@ class DiscardedWrites:
         )
         if classify(error) is ErrorKind.UNREACHABLE:
             raise DatabaseUnavailable(message, store=alias, reason=_summary(error)) from error
-        logger.warning("%s", message, stack_info=True)
+        raise TransactionManagementError(message) from error
 
 
 def _must_raise(failure: FirstFailure, members: Collection[BlockDatabase]) -> bool:

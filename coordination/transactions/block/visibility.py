@@ -12,13 +12,13 @@ from functools import partial
 from coordination import conf
 from coordination.connections.django_db import atomic_blocks, guard_scopes, held_session, patches
 from coordination.connections.django_db.connection_state import OWN_SQL
+from coordination.connections.django_db.stray_writes import sql_text
 from coordination.kernel import sql_write_detection
 from coordination.runtime import clock
 from coordination.transactions.block import prepared_branches, stuck_branches
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.block.levels import Levels
 from coordination.transactions.block.prepared_branches import OtherBranch, Waiter
-from coordination.transactions.branches.cross_database_guard import sql_text
 from coordination.transactions.core import branch_names, visibility
 from coordination.transactions.core.visibility import RecoveryFinding, Seen
 from coordination.transactions.deciding import healing, waiting_statements

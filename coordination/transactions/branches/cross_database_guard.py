@@ -12,8 +12,6 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, NoReturn
 
-from django.core.cache import caches
-from django.core.cache.backends.db import BaseDatabaseCache
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -25,6 +23,7 @@ from coordination.connections.django_db.deadlines import (
     cancel_running_statement,
     close_if_streaming,
 )
+from coordination.connections.django_db.stray_writes import cache_tables, sql_text
 from coordination.kernel import sql_write_detection
 from coordination.runtime import deadlines
 from coordination.transactions.core import results
@@ -140,6 +139,7 @@ class _WriteGuard:
         self.finished = False
 
     def install(self, connection: BaseDatabaseWrapper) -> None:
+        patches.before_each_driver_call(_check_driver_call)
         connection.execute_wrappers.append(self._execute)
         patches.state_of(connection).write_guard = self
 
@@ -148,16 +148,20 @@ class _WriteGuard:
         patches.state_of(connection).write_guard = None
 
     def _execute(self, execute: Any, text: Any, params: Any, many: bool, context: Any) -> Any:
+        self.check(context["connection"], text)
+        return execute(text, params, many, context)
+
+    def check(self, connection: BaseDatabaseWrapper, text: object) -> None:
+        """Vote no if the statement writes or locks rows."""
         sql = sql_text(text)
         if (
             not self.finished
             # A step after the pivot cannot vote no; rejecting its write would retry it forever.
             and self._work.form is not Form.FORWARD
-            and sql_write_detection.writes(sql, context["connection"].vendor)
-            and not is_cache_query(sql)
+            and sql_write_detection.writes(sql, connection.vendor)
+            and not _is_cache_query(sql, connection.vendor)
         ):
-            self._reject_write(context["connection"].alias)
-        return execute(text, params, many, context)
+            self._reject_write(connection.alias)
 
     def on_commit(
         self, proceed: Proceed, connection: BaseDatabaseWrapper, func: Any, robust: bool = False
@@ -186,15 +190,15 @@ class _WriteGuard:
         )
 
 
-def is_cache_query(text: str) -> bool:
-    """Return whether the SQL comes from Django's database cache, which deletes rows on reads."""
-    used = caches.all(initialized_only=True)
-    tables = (cache._table for cache in used if isinstance(cache, BaseDatabaseCache))  # type: ignore[attr-defined]
-    return any(table in text for table in tables)
+def _check_driver_call(connection: Any, sql: object) -> None:
+    state = patches.existing_state(connection)
+    guard = None if state is None else state.write_guard
+    if not isinstance(guard, _WriteGuard):
+        return
+    if sql_write_detection.changed_tables(sql_text(sql), connection.vendor):
+        guard.check(connection, sql)
 
 
-def sql_text(text: Any) -> str:
-    """Return the SQL as a str. psycopg also accepts bytes and composed objects."""
-    if isinstance(text, bytes):
-        return text.decode(errors="replace")
-    return text if isinstance(text, str) else str(text.as_string(None))
+def _is_cache_query(sql: str, vendor: str) -> bool:
+    tables = sql_write_detection.changed_tables(sql, vendor)
+    return bool(tables) and tables <= cache_tables()

@@ -14,7 +14,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections import sqlstates
 from coordination.connections.django_db.database import Statement, StatementError
-from coordination.transactions.branches.cross_database_guard import sql_text
+from coordination.connections.django_db.stray_writes import sql_text
 
 MARK_AS_WRITTEN = Statement("SELECT pg_current_xact_id()")
 

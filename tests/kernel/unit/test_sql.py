@@ -69,3 +69,23 @@ def test_query_of_a_lock_holder_shows_no_value():
     holder = LockHolder("", "", 1, "", "", "", "", None, query)
 
     assert holder.query == """UPDATE "t1" SET a = ?, b = ?, c = ?, d = ?"""
+
+
+@pytest.mark.parametrize(
+    ("sql", "tables"),
+    [
+        ("SELECT \"update\", 'DELETE FROM a' FROM b FOR NO KEY UPDATE", set()),
+        ("LOCK a; SET x = 1; COPY (SELECT 1) TO STDOUT", set()),
+        ('INSERT INTO "A" VALUES (1) ON CONFLICT (id) DO UPDATE SET x = 1', {"a"}),
+        ("INSERT OR IGNORE INTO a SELECT * FROM b; UPDATE OR IGNORE c SET x = 1", {"a", "c"}),
+        ('WITH x AS (DELETE FROM ONLY public."a" RETURNING 1) UPDATE b SET y = 1', {"a", "b"}),
+        ("MERGE INTO a USING b ON true WHEN MATCHED THEN UPDATE SET x = 1", {"a"}),
+        ("COPY (DELETE FROM a RETURNING 1) TO STDOUT", {"a"}),
+        ("SELECT 1 INTO a", {"a"}),
+        ("COPY a FROM STDIN", {""}),
+        ("TRUNCATE a", {""}),
+        ("UPDATE a SET x = 1; CALL p()", {"a", ""}),
+    ],
+)
+def test_changed_tables(sql: str, tables: set[str]) -> None:
+    assert sql_write_detection.changed_tables(sql) == tables

@@ -18,7 +18,13 @@ from typing import Any
 from django.db import connections, transaction
 
 from coordination import conf
-from coordination.connections.django_db import database, row_waits, testcase, transaction_events
+from coordination.connections.django_db import (
+    database,
+    row_waits,
+    stray_writes,
+    testcase,
+    transaction_events,
+)
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.row_waits import Subject
 from coordination.connections.postgresql.joined_call import JoinedCall
@@ -219,6 +225,7 @@ class PostgresCounter:
         ]
 
     def _write(self, sql: str, arguments: dict[str, Value], *, joined: bool) -> Rows:
+        stray_writes.require_joined(self._store.using, "This change of a counter")
         params = {**self._common, **arguments, "wait_ms": self._store.wait_ms(joined=joined)}
         return self._store.run(sql, params, name=self._rules.name)
 

@@ -14,6 +14,7 @@ from random import random
 from typing import Any
 
 from coordination import conf
+from coordination.connections.django_db import stray_writes
 from coordination.connections.django_db.row_waits import Subject
 from coordination.connections.sqlite.django_file import DjangoFile
 from coordination.connections.sqlite.sidecar import DEADLINE_MS
@@ -151,6 +152,7 @@ class SqliteCounter:
         ]
 
     def _apply(self, changes: Sequence[CounterChange]) -> list[ChangeResult]:
+        stray_writes.require_joined(self._store.using, "This change of a counter")
         with self._store.transaction(self._rules.name) as raw:
             raw.execute(TAKE_WRITE_LOCK, (self._rules.name,))
             results = [self._apply_one(raw, change) for change in changes]

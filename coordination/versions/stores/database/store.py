@@ -19,7 +19,7 @@ from django.db import connections, transaction
 
 from coordination import conf
 from coordination.connections.database_errors import ErrorKind, classify, is_transient
-from coordination.connections.django_db import database, deadlines, lost_sessions
+from coordination.connections.django_db import database, deadlines, lost_sessions, stray_writes
 from coordination.connections.django_db.database import ConnectionLost, Statement, StatementError
 from coordination.connections.django_db.deadlines import atomic_with_commit_deadline, lift_deadline
 from coordination.exceptions import ConflictError, OutcomeUnknown, StoreUnavailable
@@ -104,6 +104,7 @@ class DatabaseVersionStore:
         return VersionSnapshot(version=version, value="null" if value is None else value)
 
     def write(self, name: str, snapshot: VersionSnapshot, value: str, *, call: str) -> bool:
+        stray_writes.require_joined(self._using, "This change of an optimistic() value")
         statements = self._statements.update if snapshot.version else self._statements.insert
         values = {"name": name, "value": value, "version": snapshot.version}
         return self._check(statements, **values, node=conf.current().node, bytes=len(value))

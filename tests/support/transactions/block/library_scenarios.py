@@ -69,7 +69,7 @@ def rollback():
 
 
 def marked_for_rollback():
-    with block():
+    with suppress(transaction.TransactionManagementError), block():
         add(*BOTH)
         with suppress(IntegrityError):
             account("bank_a").save(force_insert=True)

@@ -1,6 +1,7 @@
 """Random programs of nested blocks on two tables, which may be in one database or in two."""
 
 import random
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import count
 
@@ -161,7 +162,8 @@ class Run:
 
     def _run_block(self, step, using):
         savepoint = "no_savepoint" not in step.flags
-        with self._block(step, using, savepoint=savepoint, durable="durable" in step.flags):
+        block = self._block(step, using, savepoint=savepoint, durable="durable" in step.flags)
+        with _silent_about_discarded_writes(), block:
             self.depth += 1
             try:
                 self._run(step.body)
@@ -247,6 +249,16 @@ class Run:
             transaction.savepoint_rollback(sid, using)
         else:
             transaction.savepoint_commit(sid, using)
+
+
+@contextmanager
+def _silent_about_discarded_writes():
+    """Hide an intended difference: after a swallowed error, Django rolls back silently."""
+    try:
+        yield
+    except transaction.TransactionManagementError as error:
+        if "rolled back its writes" not in str(error):
+            raise
 
 
 class PlainRun(Run):

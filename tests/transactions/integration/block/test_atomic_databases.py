@@ -237,7 +237,7 @@ def test_hook_does_not_run_after_a_failed_commit_inside_another_hook():
 
 def test_hook_runs_although_an_earlier_block_lost_an_unused_database():
     seen = []
-    with atomic():
+    with pytest.raises(transaction.TransactionManagementError), atomic():
         add("bank_a")
         connections["bank_a"].close()
     with atomic():

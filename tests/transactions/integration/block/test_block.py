@@ -1,6 +1,6 @@
 """`distributed_atomic()` does across databases what `atomic()` does in one."""
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 
 import django.db
@@ -77,7 +77,8 @@ def test_exception_rolls_back_and_propagates(pair, error):
 @pytest.mark.parametrize("using", BOTH)
 @pytest.mark.parametrize("way", ["set_rollback", "swallowed_error", "close"])
 def test_one_database_that_cannot_commit_rolls_back_all(using, way):
-    with distributed_atomic(*BOTH):
+    raises = pytest.raises(transaction.TransactionManagementError, match="rolled back its writes")
+    with nullcontext() if way == "set_rollback" else raises, distributed_atomic(*BOTH):
         add(*BOTH)
         transaction.on_commit(pytest.fail)
         if way == "set_rollback":
@@ -359,19 +360,6 @@ def test_clearing_a_failed_level_keeps_another_databases_own_mark(is_marked, bal
         transaction.set_rollback(False)
 
     assert visible(*BOTH) == [balance, balance]
-
-
-def test_write_to_another_database_warns():
-    @distributed_atomic(*BOTH)
-    def write():
-        amount("bank_b")
-        add(*BOTH, "bank_b")
-        transaction.on_commit(partial(add, "bank_b"))
-
-    with pytest.warns(RuntimeWarning, match="'bank_b' is not part") as caught:
-        write()
-
-    assert len(caught) == 1
 
 
 def test_sqlite_write_that_bypasses_djangos_cursor_takes_part():

@@ -212,7 +212,8 @@ def test_a_fast_commit_and_a_projects_test_report_nothing(monkeypatch):
     monkeypatch.setattr(unrecorded_endings, "SLOW_S", 60)
     checkout()
     monkeypatch.setattr(reporter, "is_enabled", IS_ENABLED)
-    checkout(swallow)
+    with pytest.raises(DatabaseError):
+        checkout(swallow)
 
     assert not THREAD.is_running
     assert not queries.has_endings()
@@ -230,7 +231,8 @@ def without_the_table():
 def test_nothing_needs_the_table():
     with without_the_table():
         checkout()
-        checkout(swallow)
+        with pytest.raises(DatabaseError):
+            checkout(swallow)
         until(lambda: not THREAD.is_running)
         recorded()
         drain(an_observer(None).step)

@@ -5,7 +5,6 @@ import threading
 from contextlib import contextmanager, nullcontext, suppress
 
 import pytest
-from asgiref.sync import async_to_sync, sync_to_async
 from django.db import transaction
 
 from coordination import (
@@ -200,28 +199,3 @@ def test_last_resource_and_late_calls_are_refused():
         tx.enlist("test.till.move", cents=1)
     with pytest.raises(InvalidArgument, match="has ended"):
         tx.enlist("test.b.add", cents=1)
-
-
-def write_while_enlisting():
-    with distributed_transaction("stray") as tx:
-        add("bank_a", cents=amount("bank_a"))
-        tx.enlist("test.b.add", cents=-101)
-
-
-@async_to_sync
-async def awrite_while_enlisting():
-    async with distributed_transaction("stray") as tx:
-        await sync_to_async(add)("bank_a", cents=100)
-        tx.enlist("test.b.add", cents=-101)
-
-
-@pytest.mark.parametrize("write", [write_while_enlisting, awrite_while_enlisting])
-def test_write_in_an_enlisting_block_remains_and_warns(write):
-    with pytest.warns(RuntimeWarning, match="distributed_atomic") as caught:
-        with pytest.raises(TransactionAborted):
-            write()
-    add("bank_a")  # a warning here would be an error
-
-    (warning,) = [warning for warning in caught if warning.category is RuntimeWarning]
-    assert warning.filename.endswith("ledger.py")
-    assert visible("bank_a") == [201]

@@ -39,11 +39,10 @@ def swallow(way=AS_SAVE):
         execute("bank_a", "UPDATE ledger SET amount = 1 / 0")
 
 
-def assert_warned(caplog, written="default"):
-    (message,) = caplog.messages
-    assert f"writes to database {written!r}" in message
-    assert "in database 'bank_a': DataError: division by zero" in message
-    assert "inner atomic()" in message
+def raises_discarded(written="default"):
+    cause = "in database 'bank_a': DataError: division by zero"
+    pattern = f"writes to database {written!r}, .* {cause}.* inner atomic"
+    return pytest.raises(transaction.TransactionManagementError, match=pattern)
 
 
 @at_each_level
@@ -68,33 +67,48 @@ def test_session_that_is_lost_inside_a_savepoint_makes_the_block_raise():
 @at_each_level
 @pytest.mark.parametrize("written", ["default", LITE])
 @pytest.mark.parametrize("way", [AS_SAVE, AS_BULK_CREATE])
-def test_other_error_is_logged(way, written, outer, caplog):
-    with outer(), atomic():
+def test_other_error_makes_the_block_raise(way, written, outer):
+    with outer(), raises_discarded(written), atomic():
         execute(written, "/* any text */ update ledger SET amount = 5")
         swallow(way)
 
     assert visible(written) == [100]
-    assert_warned(caplog, written)
+
+
+@at_each_level
+@pytest.mark.parametrize("around_write", [nullcontext, atomic])
+def test_earlier_write_to_the_failed_database_makes_the_block_raise(around_write, outer):
+    with outer(), raises_discarded("bank_a"), atomic():
+        with around_write():
+            add("bank_a")
+        swallow()
+
+    assert visible("bank_a") == [100]
+
+
+@at_each_level
+def test_block_on_only_the_failed_database_is_silent_as_in_django(outer):
+    with outer(), atomic("bank_a"):
+        add("bank_a")
+        swallow()
+
+    assert visible("bank_a") == [100]
 
 
 @pytest.mark.parametrize("way", [AS_SAVE, nullcontext])
-def test_first_error_is_named_after_it_has_spread(way, caplog):
-    with atomic():
+def test_first_error_is_named_after_it_has_spread(way):
+    with raises_discarded(), atomic():
         add("default")
         swallow(way)
         with suppress(DatabaseError), transaction.mark_for_rollback_on_error():
             add("default")
 
-    assert_warned(caplog)
 
-
-def test_discarded_message_is_logged(caplog):
+def test_discarded_message_makes_the_block_raise():
     emails = queue("discarded", using="database")
-    with atomic():
+    with raises_discarded(), atomic():
         emails.publish("hello")
         swallow()
-
-    assert_warned(caplog)
 
 
 @at_each_level
@@ -107,14 +121,12 @@ def test_requested_rollback_is_silent(outer, caplog):
     assert (caplog.messages, visible("default")) == ([], [100])
 
 
-def test_earlier_requested_rollback_hides_nothing(caplog):
-    with atomic():
+def test_earlier_requested_rollback_hides_nothing():
+    with raises_discarded(), atomic():
         with atomic():
             transaction.set_rollback(True)
         add("default")
         swallow()
-
-    assert_warned(caplog)
 
 
 def test_level_that_discards_no_other_write_is_silent(caplog):

@@ -65,7 +65,7 @@ PRIVATE = {
         ),
         "django.db.backends.postgresql.base:DatabaseWrapper": "_connection_pools _set_autocommit",
         "django.db.backends.utils:CursorWrapper": "_execute_with_wrappers _execute _executemany",
-        "django.db.models:Model": "_save_table _do_update _get_pk_val",
+        "django.db.models:Model": "_save_table _do_update",
         "django.db.models:QuerySet": "_clone _update self._for_write",
         "django.db.models.sql:Query": "base_table_class high_mark standard_ordering self.alias_map",
         "django.db.models.sql.datastructures:BaseTable": "as_sql self.table_alias",

@@ -15,12 +15,11 @@ from celery import Celery
 from django.db import connections
 
 from coordination import conf
-from coordination.celery_outbox import hidden_arguments
 from coordination.celery_outbox.core import patterns
 from coordination.celery_outbox.core.row_header import HEADER
 from coordination.celery_outbox.message_runs import current_run
 from coordination.celery_outbox.outgoing import LOCK_KEY_HEADER, OutgoingTask
-from coordination.celery_outbox.sending import autocommit, cancellations, transactions
+from coordination.celery_outbox.sending import autocommit, call_notes, cancellations, transactions
 from coordination.celery_outbox.sending.uncommitted import CalledTask
 from coordination.celery_support import application, sending
 from coordination.celery_support.default_routes import TASK_PREFIX
@@ -74,8 +73,6 @@ def _send_task(app: Any, send_task: Callable[..., Any], name: str, *args: Any, *
     if testmode.active() and (using is None or is_mocked):
         return send_task(name, *args, **given)
 
-    if options.get("retries") and (inherited := _substitutes_of_retry(app, name, options)):
-        options["headers"] = {**(options.get("headers") or {}), hidden_arguments.HEADER: inherited}
     producer = RecordingProducer()
     options |= {"producer": producer, "publisher": None, "connection": None, "retry": False}
     result = sending.without_subscribing(partial(send_task, name, **options), app=app)
@@ -83,21 +80,13 @@ def _send_task(app: Any, send_task: Callable[..., Any], name: str, *args: Any, *
         message = producer.task.with_reply_queue(app)
         queue = message.only_queue(app)
         task = CalledTask(app=app, name=name, message=message, queue=queue, event=producer.event)
+        call_notes.add(task, options)
         _note_lock(task, options)
         _note_successors(task, options)
         if using is not None:
             task.is_from_receiver = cancellations.is_in_receiver()
         _hand_over(task, using)
     return result
-
-
-def _substitutes_of_retry(app: Any, name: str, options: Mapping[str, Any]) -> dict[str, str]:
-    """Return the `argsrepr` and `kwargsrepr` of the running task, which `retry()` drops."""
-    current = app.current_task
-    if not current or (current.name, current.request.id) != (name, options.get("task_id")):
-        return {}
-    request = vars(current.request)
-    return hidden_arguments.substitutes(request, request)
 
 
 def _note_lock(task: CalledTask, options: Mapping[str, Any]) -> None:

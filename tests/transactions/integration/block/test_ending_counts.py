@@ -240,7 +240,6 @@ def test_nothing_needs_the_table():
         assert of_health()[0].done == TransactionRecord.objects.count() == 1
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_counts_wait_in_a_bounded_buffer_that_a_child_does_not_inherit(monkeypatch):
     monkeypatch.setattr(reporter, "PENDING_MAX", 2)
     with monkeypatch.context() as outage:

@@ -28,7 +28,7 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
-NEXT = "0.9.0"
+NEXT = "0.10.0"
 """Until this is in `RELEASES`, the working tree writes its scenarios, so that they are tested."""
 VERSIONS = list(dict.fromkeys([*RELEASES, NEXT]))
 PHASES = ("write", "read", "overlap", "consume", "recover")

@@ -14,6 +14,7 @@ RELEASES = {
     "0.6.0": "26e65e61",
     "0.7.0": "273bc6c8",
     "0.8.0": "31954993",
+    "0.9.0": "ffd9b894",
 }
 """The commit of each version, oldest first. Release 0.N writes storage format N."""
 

@@ -5,7 +5,7 @@ BIN := $(VENV)/bin
 PYTHON := $(BIN)/python
 PIP := $(PYTHON) -m pip install --quiet --disable-pip-version-check
 UV_INSTALL := $(BIN)/uv --quiet --system-certs pip install --python $(VENV)
-DEBIAN_PACKAGES := python3-venv postgresql redis-server rabbitmq-server pgbouncer \
+DEBIAN_PACKAGES := postgresql redis-server rabbitmq-server pgbouncer \
 	libzookeeper-java default-jre-headless chromium-headless-shell fonts-wqy-microhei
 UNIT_TESTS := $(wildcard tests/*/unit) tests/architecture
 PARALLEL := -n auto --dist loadfile --no-loadscope-reorder -m "not alone"
@@ -21,8 +21,10 @@ MINUTES ?= 60
 SEED := $(shell date +%s)
 END := oldest newest
 TESTS :=
-# Debian's goes first: it is optimised, and many a python3 in PATH is not and takes twice as long.
-PYTHON3 ?= /usr/bin/python3 python3
+PYTHON_VERSION := $(shell cat .python-version)
+PYTHON3 ?= python$(PYTHON_VERSION) python3
+# A .venv that is incomplete, or has another Python, is replaced.
+NEW_VENV := $(if $(and $(realpath $(BIN)/python$(PYTHON_VERSION)),$(wildcard $(BIN)/pip)),,new-venv)
 
 # Otherwise each of hundreds of test processes would compile Django again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -32,7 +34,7 @@ ifneq ($(filter test% quick check matrix% soak,$(MAKECMDGOALS)),)
 unexport DATABASE_URL BANK_A_URL BANK_B_URL REDIS_URL RABBITMQ_URL ZOOKEEPER_HOSTS
 endif
 
-.PHONY: help setup up test test-all test-rest test-ci-rest matrix quick check docs references translations bench soak services services-stop static-checks servers test-servers
+.PHONY: help setup up test test-all test-rest test-ci-rest matrix quick check docs references translations bench soak services services-stop static-checks servers test-servers new-venv
 
 help: ## Show these lines
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -119,23 +121,23 @@ test-servers:
 servers: $(VENV)/.runtime
 	@$(PYTHON) -m config.servers install
 
-$(BIN)/pip:
+new-venv:
 	@for python in $(PYTHON3); do \
-		$$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || continue; \
-		$$python -c 'import ensurepip' 2>/dev/null || .ci/packages python3-venv >&2; \
-		$$python -c 'import ensurepip' 2>/dev/null || continue; \
+		$$python -c 'import ensurepip, sys; sys.exit(not sys.version.startswith("$(PYTHON_VERSION)."))' \
+			2>/dev/null || continue; \
 		echo "creating $(VENV) with $$($$python --version), $$(command -v $$python)" >&2; \
-		exec $$python -m venv $(VENV); \
+		exec $$python -m venv --clear $(VENV); \
 	done; \
-	echo "Python 3.11 or later with venv is needed: make PYTHON3=/path/to/python3" >&2; exit 1
+	echo "Python $(PYTHON_VERSION) with venv is needed. Put python$(PYTHON_VERSION) in PATH, or run" \
+		"make PYTHON3=/path/to/python$(PYTHON_VERSION)" >&2; exit 1
 
-$(VENV)/.runtime: requirements.txt | $(BIN)/pip
+$(VENV)/.runtime: requirements.txt $(NEW_VENV)
 	@echo "installing requirements.txt" >&2
 	@$(PIP) -r requirements.txt >&2
 	@touch $@
 
 # uv takes a tenth of pip's time, but does not read pip's configuration, such as a private index.
-$(VENV)/.development: requirements.txt requirements/dev.txt requirements/beat.txt | $(BIN)/pip
+$(VENV)/.development: requirements.txt requirements/dev.txt requirements/beat.txt $(NEW_VENV)
 	@echo "installing requirements/dev.txt" >&2
 	@$(PIP) $$(grep ^uv== requirements/dev.txt) >&2
 	@$(UV_INSTALL) -r requirements/dev.txt >&2 || $(PIP) --no-compile -r requirements/dev.txt >&2

@@ -19,11 +19,11 @@ class UnusablePackage(ImproperlyConfigured, ImportError):
 
 @dataclass(frozen=True, slots=True)
 class OptionalPackage:
-    """A package with the version bounds of the extra that installs it."""
+    """A package with its supported versions, and the extra that installs it."""
 
     name: str
     versions: str
-    extra: str
+    extra: str | None
 
     @property
     def requirement(self) -> str:
@@ -49,15 +49,20 @@ class OptionalPackage:
                 problem = f"the installed {version} fails with {type(error).__name__}: {error}"
             else:
                 problem = "it is not installed"
+            if self.extra:
+                extra = f"django-concord[{self.extra}]"
+                fix = f"Run pip install '{self.requirement}', or install {extra}"
+            else:
+                fix = "Install it with pip's --no-deps, and then its dependencies other than Django"
             raise UnusablePackage(
-                f"{feature} needs {self.requirement}, but {problem.rstrip('.')}. Run "
-                f"pip install '{self.requirement}', or install django-concord[{self.extra}]."
+                f"{feature} needs {self.requirement}, but {problem.rstrip('.')}. {fix}."
             ) from error
 
 
 AMQP: Final = OptionalPackage("amqp", ">=5.3.1,<5.5", extra="rabbitmq")
 AXES: Final = OptionalPackage("django-axes", ">=8,<10", extra="login-throttle")
-CELERY_BEAT: Final = OptionalPackage("django-celery-beat", ">=2.8.1,<2.10", extra="beat")
+# It requires Django < 6.1, so an extra would make pip downgrade Django.
+CELERY_BEAT: Final = OptionalPackage("django-celery-beat", ">=2.8.1,<2.10", extra=None)
 CHANNELS: Final = OptionalPackage("channels", ">=4.2", extra="dashboard")
 CRYPTOGRAPHY: Final = OptionalPackage("cryptography", ">=45.0.1", extra="encryption")
 DJANGO_TASKS: Final = OptionalPackage("django-tasks", ">=0.12,<0.13", extra="tasks")
@@ -66,4 +71,4 @@ OPENTELEMETRY: Final = OptionalPackage("opentelemetry-api", ">=1.30", extra="ope
 PROMETHEUS: Final = OptionalPackage("prometheus-client", ">=0.21", extra="metrics")
 PURE_SASL: Final = OptionalPackage("pure-sasl", ">=0.6.2", extra="zookeeper-sasl")
 REST_FRAMEWORK: Final = OptionalPackage("djangorestframework", ">=3.15.2,<4", extra="rest")
-TENANTS: Final = OptionalPackage("django-tenants", ">=4,<4.1", extra="tenants")
+TENANTS: Final = OptionalPackage("django-tenants", ">=4,<4.2", extra="tenants")

@@ -1,5 +1,5 @@
 # Build in the repository's root: docker build --file deploy/Dockerfile --tag concord .
-FROM python:3.11-slim
+FROM python:3.15-slim
 
 ENV PYTHONUNBUFFERED=1
 WORKDIR /app

@@ -23,21 +23,20 @@ jobs:
     timeout-minutes: 90
     # `make test` installs its servers and Chromium by their Debian names.
     container:
-      image: debian:12
+      image: python:3.15-bookworm
       # The tests kill processes, which init must reap, and keep their files in /dev/shm.
       options: --init --tmpfs /dev/shm:rw,exec,size=6g
     steps:
       - name: Install the tools
         run: |
           apt-get update
-          apt-get install --yes --no-install-recommends \
-            build-essential ca-certificates git procps python3-dev python3-venv
+          apt-get install --yes --no-install-recommends procps
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # The upgrade tests take the releases from the history.
           persist-credentials: false
-      - name: Install micromamba, for the newest Python and servers
+      - name: Install micromamba, for the newest servers
         if: matrix.target == 'matrix'
         uses: mamba-org/setup-micromamba@v2
         with:

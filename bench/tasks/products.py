@@ -33,7 +33,7 @@ PRODUCTS = {
         job="django_job",
         worker="django concord run-tasks",
         finished=f"SELECT count(*) - {_UNACKED} FROM concord_task WHERE status = 'SUCCESSFUL'",
-        apps="django_tasks coordination",
+        apps="coordination",
         backend="coordination.django_tasks.QueueBackend",
     ),
     PROCRASTINATE: Product(
@@ -46,7 +46,7 @@ PRODUCTS = {
         job="django_job",
         worker="django db_worker --no-startup-delay --verbosity 0",
         finished="SELECT count(finished_at) FROM django_tasks_database_dbtaskresult",
-        apps="django_tasks django_tasks_db",
+        apps="django_tasks_db",
         backend="django_tasks_db.DatabaseBackend",
     ),
     PGQUEUER: Product(

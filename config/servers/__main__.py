@@ -22,8 +22,6 @@ def main(action: str) -> int:
                 sys.stdout.write(f"export {variable}={shlex.quote(url)}\n")
         case "stop":
             sys.stderr.write("stopped\n" if background.stop() else "nothing was running\n")
-        case "missing":
-            return int(wheels.is_server_missing())
         case "install":
             wheels.install_if_missing()
         case "versions":

@@ -104,7 +104,7 @@ def describe(program: Path) -> str:
 
 
 def _hint(package: str, *, brew: str) -> str:
-    from_wheels = f"install {package}, or: pip install --no-deps -r requirements/servers.txt"
+    from_wheels = f"install {package}, or run: make servers"
     return f"brew install {brew}" if sys.platform == "darwin" else from_wheels
 
 

@@ -3,7 +3,6 @@
 import os
 import selectors
 from collections.abc import Callable
-from contextlib import suppress
 from functools import cache, partial, wraps
 from typing import Any
 
@@ -12,9 +11,6 @@ from psycopg import pq, waiting
 from psycopg.adapt import AdaptersMap
 
 from coordination import runtime
-
-RESUMES_WITHOUT_REPLY = not psycopg.__version__.startswith("3.2.")
-"""The C wait of early releases resumes a generator only once its socket is ready."""
 
 _hook_lock = runtime.mutex()
 
@@ -62,23 +58,9 @@ def wrap_waits(wrap: Callable[[Any, Any], Any]) -> None:
     def wait(raw: Any, gen: Any, *args: Any, **kwargs: Any) -> Any:
         if hasattr(raw, "concord_alias"):
             gen = wrap(raw, gen)
-            if not RESUMES_WITHOUT_REPLY:
-                return _wait_with_poll(raw, gen, *args, **kwargs)
         return original(raw, gen, *args, **kwargs)
 
     psycopg.Connection.wait = wait  # type: ignore[method-assign,assignment]
-
-
-def _wait_with_poll(raw: Any, generator: Any, interval: float = 0.1) -> Any:
-    """Do what `Connection.wait` does, with a wait function that resumes at each interval."""
-    try:
-        return waiting.wait_poll(generator, raw.pgconn.socket, interval=interval)
-    except KeyboardInterrupt:
-        if raw.pgconn.transaction_status == pq.TransactionStatus.ACTIVE:
-            with suppress(psycopg.Error):
-                raw.cancel_safe(timeout=5)
-                waiting.wait_poll(generator, raw.pgconn.socket, interval=interval)
-        raise
 
 
 def watch_statements(raw: Any, listener: Callable[[object], None]) -> None:

@@ -84,6 +84,8 @@ def named_layer(function: Any) -> Any:
     return next(found, type(function))
 
 
-def signature(function: Callable[..., Any]) -> inspect.Signature:
+def signature(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
     """Return a function's signature, even if an annotation names a TYPE_CHECKING-only import."""
-    return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(
+        function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF
+    )

@@ -228,7 +228,7 @@ class ListPage[Row, Cursor]:
         default = self._parse_sort(self.default_sort)
         links = controls.sort_links(address, table.sorts if table else (), default)
         exports = EXPORT_FORMATS if table and table.exports else ()
-        list_context = {
+        list_context: dict[str, Any] = {
             "title": self.title,
             "current": self.name,
             "data": {

@@ -14,9 +14,11 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
+from coordination.optional_packages import CELERY_BEAT
 from tests.support.adoption.matrix import ROOT, WHEEL
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+PYTHON = (ROOT / ".python-version").read_text().strip()
 #: The suite itself needs newer ones than a user's tests do.
 TEST_RUNNER = {"pytest", "pytest-django"}
 
@@ -42,16 +44,17 @@ def claimed(name):
 
 def test_oldest_pins_are_the_lower_bounds():
     groups = [PROJECT["dependencies"], *PROJECT["optional-dependencies"].values()]
-    bounds = versions([line for group in groups for line in group], ">=")
+    lines = [line for group in groups for line in group]
+    bounds = versions([*lines, CELERY_BEAT.requirement], ">=")
 
     assert bounds - versions(lines_of("requirements/oldest.txt"), "==") == set()
 
 
-def test_ends_have_the_python_and_django_of_the_classifiers():
-    pythons = dict(re.findall(r"(\w+)\) version=([\d.]+)", (ROOT / ".ci/matrix").read_text()))
-    django = dict(versions(lines_of("requirements/newest.txt"), "=="))["django"]
+def test_classifiers_name_the_tested_python_and_django():
+    django = dict(versions(lines_of("requirements.txt"), "=="))["django"]
 
-    assert pythons == {"oldest": claimed("Python")[0], "newest": claimed("Python")[-1]}
+    assert claimed("Python") == [PYTHON]
+    assert PROJECT["requires-python"] == f">={PYTHON}"
     assert f"{django.major}.{django.minor}" == claimed("Django")[-1]
 
 
@@ -62,19 +65,29 @@ def test_listed_tests_exist():
         assert not name or f"def {name}(" in (ROOT / path).read_text()
 
 
-def test_python_is_found_behind_a_broken_shim_or_reported_as_missing(tmp_path):
-    version = sysconfig.get_python_version()
-    (tmp_path / f"python{version}").symlink_to(shutil.which("false"))
+@pytest.mark.slow
+def test_make_replaces_the_venv_of_another_python(tmp_path):
+    for name in ("Makefile", ".python-version"):
+        shutil.copy(ROOT / name, tmp_path)
+    venv = tmp_path / ".venv"
+    (venv / "bin").mkdir(parents=True)
+    (tmp_path / "requirements.txt").write_text("pip")
+    for left in ("bin/pip", "bin/python3.11", ".runtime"):
+        (venv / left).touch()
 
-    def find(wanted):
-        command = [shutil.which("bash"), ROOT / ".ci/python", wanted, tmp_path / "conda"]
-        environment = {"PATH": f"{tmp_path}:{sys.prefix}/bin"}
-        return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    def make(*pythons):
+        command = ["make", ".venv/.runtime", f"PYTHON3={' '.join(pythons)}"]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
 
-    assert Path(find(version).stdout.strip()).samefile(sys.executable)
-    missing = find("3.1")
-    assert missing.returncode == 1
-    assert "neither a working python3.1 nor micromamba" in missing.stderr
+    missing = make("false")
+    assert missing.returncode != 0
+    assert f"Python {PYTHON} with venv is needed" in missing.stderr
+    assert (venv / "bin/python3.11").exists()
+
+    assert make("false", sys.executable).returncode == 0
+    assert not (venv / "bin/python3.11").exists()
+    assert (venv / ".runtime").exists()
+    assert make("false").returncode == 0
 
 
 def test_newest_servers_are_optional(tmp_path):

@@ -19,7 +19,8 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 def _declared() -> list[Requirement]:
     project = PROJECT["project"]
     groups = [project["dependencies"], *project["optional-dependencies"].values()]
-    return [Requirement(line) for group in groups for line in group]
+    lines = [line for group in groups for line in group]
+    return [Requirement(line) for line in [*lines, optional_packages.CELERY_BEAT.requirement]]
 
 
 def _imported() -> set[str]:
@@ -31,9 +32,7 @@ def _imported() -> set[str]:
                 found |= {each.name.partition(".")[0] for each in node.names}
             elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
                 found.add(node.module.partition(".")[0])
-    newer = {"annotationlib"}  # added in Python 3.14
-    of_type_checkers = {"typing_extensions"}  # they bring their own
-    return found - sys.stdlib_module_names - newer - of_type_checkers - set(PACKAGES)
+    return found - sys.stdlib_module_names - set(PACKAGES)
 
 
 @pytest.mark.slow
@@ -55,27 +54,25 @@ def test_the_tested_versions_are_within_the_declared_bounds() -> None:
 
 
 def test_no_extra_downgrades_django() -> None:
-    def applies(requirement: Requirement) -> bool:
-        # Python 3.12 is the first on which Django 6 runs.
-        return not requirement.marker or requirement.marker.evaluate({"python_version": "3.12"})
-
     capping = [
         library.name
-        for library in filter(applies, _declared())
-        for needed in filter(applies, map(Requirement, requires(library.name) or ()))
+        for library in _declared()
+        for needed in map(Requirement, requires(library.name) or ())
+        if not needed.marker or needed.marker.evaluate()
         if needed.name.lower() == "django" and "6.1" not in needed.specifier
     ]
 
-    assert capping == []
+    assert capping == [optional_packages.CELERY_BEAT.name]  # which therefore has no extra
 
 
 def test_optional_packages_have_the_bounds_of_their_extras() -> None:
     extras = PROJECT["project"]["optional-dependencies"]
     packages = [value for name, value in vars(optional_packages).items() if name.isupper()]
+    packages.remove(optional_packages.CELERY_BEAT)
 
     assert {package.extra for package in packages} == extras.keys() - {"testing"}
     for package in packages:
-        assert package.requirement in [line.partition(";")[0] for line in extras[package.extra]]
+        assert package.requirement in extras[package.extra]
 
 
 def test_wheel_does_not_override_error_pages() -> None:

@@ -16,7 +16,6 @@ INSTALLED_APPS = [
     "django.contrib.sessions",
     "django.contrib.messages",
     "django.contrib.staticfiles",
-    "django_tasks",
     "coordination",
     "concord_dashboard",
     "bench.aged.project",
@@ -62,5 +61,5 @@ _QUIET = {"level": "CRITICAL"}
 LOGGING = {
     "version": 1,
     "disable_existing_loggers": False,
-    "loggers": {"django_tasks": _QUIET, "coordination.queues.client": _QUIET},
+    "loggers": {"django.tasks": _QUIET, "coordination.queues.client": _QUIET},
 }

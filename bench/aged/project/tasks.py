@@ -1,6 +1,6 @@
 """A task that succeeds, one that is scheduled, and one that fails."""
 
-from django_tasks import task
+from django.tasks import task
 
 from coordination import Reject
 

@@ -8,6 +8,7 @@ from typing import Any, Final, cast, overload
 from django.db import DEFAULT_DB_ALIAS
 
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.callables import signature
 from coordination.kernel.reprs import short_repr
 
 _MARK: Final = "_concord_once"
@@ -38,7 +39,7 @@ def once(function: Any = None, /, *, using: str = DEFAULT_DB_ALIAS) -> Any:
         return running.run(run_once, partial(function, *args, **kwargs), using=using)
 
     # Celery checks a call's arguments by the signature, and does not follow `__wrapped__`.
-    vars(run_once).update({_MARK: True, "__signature__": inspect.signature(function)})
+    vars(run_once).update({_MARK: True, "__signature__": signature(function)})
     return run_once
 
 

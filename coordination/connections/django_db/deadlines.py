@@ -19,11 +19,11 @@ from django.db import InterfaceError, InternalError, OperationalError, connectio
 from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.generators import fetch_many
 from psycopg.pq import TransactionStatus
-from psycopg.waiting import Ready, Wait, wait_poll
+from psycopg.waiting import Ready, Wait
 
 from coordination.connections import psycopg_patches
 from coordination.connections.database_errors import ErrorKind, classify, ends_session
-from coordination.connections.django_db import lazy_transaction, lost_sessions, patches, slow_waits
+from coordination.connections.django_db import lazy_transaction, lost_sessions, patches
 from coordination.connections.django_db.connecting import cancel_within, connect_by
 from coordination.connections.django_db.connection_state import LimitLayer, Proceed
 from coordination.connections.django_db.database import (
@@ -359,7 +359,6 @@ def close_if_streaming(connection: BaseDatabaseWrapper) -> bool:
     raw: psycopg.Connection[Any] | None = patches.session_of(connection)
     if connection.vendor != "postgresql" or raw is None:
         return False
-    # psycopg 3.2.1 does not hold its lock during a COPY.
     if not (raw.lock.locked() or _has_running_statement(raw)):
         return False
     connection.close()
@@ -419,9 +418,6 @@ def _wait(
         until = limit.until if connection.in_atomic_block else math.inf
         try:
             limited = _with_limit(raw, generator, limit, until, while_busy)
-            if not psycopg_patches.RESUMES_WITHOUT_REPLY:
-                limited = slow_waits.reporting(psycopg_patches.unwrap(raw), limited)
-                return wait_poll(limited, raw.pgconn.socket, interval=0.1)
             return psycopg_patches.original_wait(raw, limited, *args, **kwargs)
         except BaseException:
             _cancel_statement(raw)  # or Django could not roll the transaction back

@@ -255,7 +255,7 @@ class Pipeline:
         *,
         keeps_result: bool = True,
     ) -> None:
-        """Queue one statement. `values` must be a list, as psycopg 3.2.1 rejects a tuple."""
+        """Queue one statement."""
         if values is None or self.raw.prepare_threshold is None:
             self._pgconn.send_query_params(query[0], values, query[1])
         elif query in self._prepared:

@@ -196,7 +196,7 @@ class PostgreSQLConnection:
         if name is None:
             pgconn.send_query_params(lost_sessions.marked(sql), list(params))
         else:
-            pgconn.send_query_prepared(name, list(params))  # psycopg 3.2.1 rejects a tuple
+            pgconn.send_query_prepared(name, params)
         if setup:
             pgconn.pipeline_sync()
 

@@ -1,8 +1,8 @@
 """Encodes commands in the Redis protocol, and knows which of them write."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
-import hiredis
+from hiredis import pack_command  # noqa: TID251 - only with strings
 
 Argument = bytes | str | int | float
 Command = Sequence[Argument]
@@ -55,20 +55,3 @@ def _stringify_numbers(command: Command) -> tuple[Argument, ...]:
             for part in command
         ]
     )
-
-
-def pack_in_python(command: Command) -> bytes:
-    """Encode a command of strings as hiredis does since version 2.2."""
-    pieces = [b"*%d\r\n" % len(command)]
-    for part in command:
-        data = part.encode() if isinstance(part, str) else part
-        if not isinstance(data, bytes | memoryview):
-            raise TypeError(
-                "An argument of a Redis command must be str, int, float or bytes, not "
-                f"{type(part).__name__}."
-            )
-        pieces.append(b"$%d\r\n%b\r\n" % (memoryview(data).nbytes, data))
-    return b"".join(pieces)
-
-
-pack_command: Callable[[Command], bytes] = getattr(hiredis, "pack_command", pack_in_python)

@@ -14,6 +14,7 @@ from django.conf import settings
 
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import schedule_keys
+from coordination.kernel.callables import signature
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import unknown_message
 
@@ -192,9 +193,9 @@ def _check_arguments(new: PeriodicTask) -> None:
     inner = inspect.unwrap(function, stop=_may_consume_arguments)
     context = [None] if new.task.takes_context else []
     try:
-        inspect.signature(function, follow_wrapped=False).bind(*context, **new.kwargs)
+        signature(function, follow_wrapped=False).bind(*context, **new.kwargs)
         # A decorator may supply the arguments that are missing, as `@locked(pass_as=...)` does.
-        inspect.signature(inner, follow_wrapped=False).bind_partial(*context, **new.kwargs)
+        signature(inner, follow_wrapped=False).bind_partial(*context, **new.kwargs)
     except TypeError as error:
         raise InvalidArgument(
             f"Periodic task {new.key} cannot be called with its schedule's kwargs: {error}. Make "

@@ -191,6 +191,11 @@ def _describe(action: Action, outcome: BulkOutcome) -> str:
         text = f"Discarded {count}."
     if outcome.skipped:
         text += f" Skipped {_count(outcome.skipped)} whose state has changed, or without arguments."
+    if outcome.skipped and action is Action.RESEND_CELERY_TASK:
+        text += (
+            " Without ENCRYPTION, a task whose call has a secret loses its arguments when it fails "
+            "or is lost, and cannot be sent again."
+        )
     return text
 
 

@@ -231,7 +231,7 @@ def test_aliases_that_share_a_journal_must_agree(settings, other, expected):
 
 
 class TooDeep:
-    """Stands in for a nested list, whose limit depends on the stack's size from Python 3.14."""
+    """Stands in for a nested list, whose limit depends on the stack's size."""
 
     def __str__(self):
         return str(self)

@@ -1,4 +1,4 @@
-"""Commands have the same bytes with every version of hiredis, and without its encoder."""
+"""Commands have the same bytes with every version of hiredis."""
 
 from enum import IntEnum, StrEnum
 
@@ -13,12 +13,6 @@ class Color(StrEnum):
 
 class Size(IntEnum):
     LARGE = 3
-
-
-@pytest.fixture(params=["installed", "python"], autouse=True)
-def encoder(request, monkeypatch):
-    if request.param == "python":
-        monkeypatch.setattr(commands, "pack_command", commands.pack_in_python)
 
 
 @pytest.mark.parametrize(

@@ -107,16 +107,9 @@ def test_lock_is_refused_in_a_greenlet_when_threading_is_not_patched(project):
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize(
-    ("database", "hooks"),
-    [("postgresql", "hooks"), ("postgresql", "no-hooks"), ("sqlite", "no-hooks")],
-    indirect=["database"],
-)
-def test_child_and_parent_share_nothing(project, database, hooks):
-    if hooks == "no-hooks" and sys.version_info >= (3, 13):
-        # Concord therefore stops its threads before uWSGI forks, which the next test covers.
-        pytest.skip("Python itself can crash after a fork without hooks beside waiting threads")
-    passes(project, "forked", hooks)
+@pytest.mark.parametrize("database", ["postgresql", "sqlite"], indirect=True)
+def test_child_and_parent_share_nothing(project, database):
+    passes(project, "forked")
 
 
 @pytest.mark.sample(1)

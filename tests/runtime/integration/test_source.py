@@ -50,7 +50,7 @@ def test_only_the_runtime_package_registers_fork_hooks():
 
 
 def test_locks_of_with_statements_come_from_the_runtime_package():
-    """`with threading.Lock():` stays locked on Python 3.14 if a signal handler raises."""
+    """`with threading.Lock():` stays locked if a signal handler raises."""
     found = {
         path
         for path, node in nodes("threading.Lock()", "threading.RLock()")

@@ -7,16 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from coordination import runtime
-from coordination.runtime import mutexes
 from coordination.runtime.semaphore import SignalSafeSemaphore
 from tests.support.runtime.interrupted_calls import interruptions
 
 KINDS = pytest.mark.parametrize("create", [runtime.mutex, runtime.reentrant_mutex])
-
-
-@pytest.fixture(autouse=True)
-def _guarded_on_every_python(monkeypatch):
-    monkeypatch.setattr(mutexes, "_IS_WITH_INTERRUPTIBLE", True)
 
 
 @pytest.fixture

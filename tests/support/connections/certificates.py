@@ -70,7 +70,7 @@ def _issue(name, issuer=None):
         now + timedelta(days=1),
     )
     names = [x509.IPAddress(ipaddress.ip_address("127.0.0.1")), x509.DNSName(name)]
-    # Python 3.13 verifies strictly, which requires the key usage and the key identifiers.
+    # Python verifies strictly, which requires the key usage and the key identifiers.
     usage = x509.KeyUsage(True, False, False, False, False, issuer is None, False, False, False)
     for extension, critical in (
         (x509.BasicConstraints(ca=issuer is None, path_length=None), True),

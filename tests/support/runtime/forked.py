@@ -1,6 +1,5 @@
-"""`python -m tests.support.runtime.forked hooks|no-hooks`: fork while every primitive is in use."""
+"""`python -m tests.support.runtime.forked`: fork while every primitive is in use."""
 
-import ctypes
 import json
 import os
 import sys
@@ -25,7 +24,6 @@ from coordination.transactions.messaging import backpressure  # noqa: E402
 from coordination.transactions.participants import breakers  # noqa: E402
 from tests.support.runtime.steps import WAIT_S, failures_of, lock_stores, queue_stores  # noqa: E402
 from tests.support.setups.project import workout  # noqa: E402
-from tests.support.waiting import pass_time  # noqa: E402
 
 NAME = uuid4().hex
 STEPS = [
@@ -47,13 +45,8 @@ def fork_while_a_thread_holds(mutexes):
 
     threading.Thread(target=hold, daemon=True).start()
     holding.wait()
-    # Without hooks, the child hangs if another thread is waiting for the GIL at the fork.
-    interval = sys.getswitchinterval()
-    sys.setswitchinterval(10_000)
-    pass_time(0.05)
-    pid = os.fork() if sys.argv[1] == "hooks" else ctypes.PyDLL(None).fork()
+    pid = os.fork()
     if pid:
-        sys.setswitchinterval(interval)
         forked.set()
     return pid
 

@@ -68,7 +68,6 @@ class Sentinels:
 
     def _query(self, pool: RedisPool, until: float) -> list[bytes] | None:
         connection = pool.acquire(until)
-        reply: list[bytes] | None
         try:
             reply: list[bytes] | None = connection.call(
                 "SENTINEL", "get-master-addr-by-name", self._service, until=until

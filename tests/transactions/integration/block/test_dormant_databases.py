@@ -146,7 +146,7 @@ def test_first_access_finds_the_state_of_the_named_database():
 
 def test_first_access_may_set_the_mark_for_rollback():
     bank = connections["bank_a"]
-    with atomic():
+    with pytest.raises(transaction.TransactionManagementError), atomic():
         add("default")
         bank.needs_rollback = True
 

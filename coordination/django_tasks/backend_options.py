@@ -4,12 +4,14 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
+from django.conf import settings
 from django.utils.module_loading import import_string
 
-from coordination.django_tasks.core.attempt_rules import ErrorClasses
+from coordination.django_tasks.core.attempt_rules import ALL_ERRORS, ErrorClasses
 from coordination.django_tasks.framework import BaseTaskBackend
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
+from coordination.kernel.settings.validators import optional, single
 from coordination.kernel.suggestions import unknown_message
 from coordination.queues.client.consumer_options import ConsumerOptions, Pool
 from coordination.queues.client.options import DECLARATION_OPTIONS
@@ -23,6 +25,7 @@ It keeps task queues apart from the project's other queues, so task workers rece
 
 QUEUE_OPTIONS: Final = tuple(option.upper() for option in DECLARATION_OPTIONS)
 _INTEGER_OPTIONS: Final = ("max_attempts", "max_length")
+_RETRY_OPTIONS: Final = frozenset({"max_attempts", "backoff", "backoff_max"})
 CONSUMER_OPTIONS: Final = ("ATOMIC", "TIMEOUT", "POOL")
 _CHILD_OPTIONS: Final = {"MAX_TASKS_PER_CHILD": "tasks", "MAX_MEMORY_PER_CHILD": "memory_kib"}
 """The field of `ChildLimits` that each option sets."""
@@ -92,21 +95,31 @@ def require_children(options: ConsumerOptions, *, queue: str, fix: str) -> None:
 
 
 def retried_errors(backend: BaseTaskBackend, name: str | None = None) -> ErrorClasses | None:
-    """Return the backend's or one queue's RETRY_ON, or None for all errors.
+    """Return the errors that the settings ask to retry, in the backend or in one of its queues.
 
-    Raises InvalidArgument.
+    Return None if they have no option about retries. Raises InvalidArgument.
     """
     own = options_by_queue(backend.options, backend.queues).get(name or "", {})
     if "RETRY_ON" in own:
         where = f"OPTIONS['QUEUES'][{name!r}]['RETRY_ON']"
         given = own["RETRY_ON"]
-    else:
+    elif "RETRY_ON" in backend.options:
         where = "OPTIONS['RETRY_ON']"
-        given = backend.options.get("RETRY_ON")
+        given = backend.options["RETRY_ON"]
+    else:
+        options = queue_options(backend.options, backend.queues, name or "")
+        return ALL_ERRORS if options.keys() & _RETRY_OPTIONS or _has_site_limit() else None
     if given is None:
-        return None
+        return ALL_ERRORS
     items = given if isinstance(given, tuple | list | set | frozenset) else [given]
     return tuple(_error_class(item, where) for item in items)
+
+
+def _has_site_limit() -> bool:
+    """Return whether COORDINATION["QUEUES"] sets MAX_ATTEMPTS, even to its default."""
+    site = single(getattr(settings, "COORDINATION", None))
+    queues = optional(site, "QUEUES", None) if isinstance(site, Mapping) else None
+    return isinstance(queues, Mapping) and optional(queues, "MAX_ATTEMPTS", None) is not None
 
 
 def _error_class(item: object, where: str) -> type[BaseException]:

@@ -16,7 +16,7 @@ class TaskInterrupted(Exception):
     """The task's worker is shutting down, as in a deploy. The task goes back to its queue.
 
     That also applies if the task catches this and returns. A task with only one attempt fails with
-    this error instead, unless it is `ATOMIC`.
+    this error instead.
     """
 
 

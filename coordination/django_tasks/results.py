@@ -75,6 +75,10 @@ class WorkerVanished(Exception):
     """
 
 
+class LastAttemptStarted(Exception):
+    """Another delivery has started the task's last attempt, so this one must not start."""
+
+
 def new_row(id_: str, call: TaskCall) -> TaskRow:
     """Return an unsaved row for a task that has not started."""
     return TaskRow(
@@ -136,11 +140,18 @@ def insert(row: TaskRow, *, using: str) -> TaskRow:
 
 
 def start_attempt(
-    message_id: str, call: TaskCall, *, receipt: str, is_last: bool, using: str
+    message_id: str,
+    call: TaskCall,
+    *,
+    receipt: str,
+    is_last: bool,
+    using: str,
+    may_follow: Callable[[TaskRow], bool] = lambda _: True,
 ) -> TaskRow | None:
     """Mark a message's task as running and return its row.
 
-    Return None if the task has already succeeded, or if the message is obsolete.
+    Return None if the task has already succeeded, or if the message is obsolete. Raises
+    LastAttemptStarted if the row shows another delivery's last attempt, unless `may_follow(row)`.
     """
     id_ = original_of(message_id)
     retries = number_of(message_id)
@@ -154,11 +165,15 @@ def start_attempt(
             state = TRANSITIONS[TaskEvent.RETRY].target  # the row is older than the message
         if retries < row.retries or not allows(state, TaskEvent.START):
             return None
+        has_other_attempt = retries == row.retries and row.receipt not in ("", receipt)
+        was_last = state is TaskState.FAILED or (state is TaskState.RUNNING and row.is_last)
+        if has_other_attempt and was_last and not may_follow(row):
+            raise LastAttemptStarted
         if failures.is_missed(row):  # after a redrive, the start would hide it from the sweeper
             report = partial(failures.report_separately, [row], using=using)
             retry_during_outage(report, using=using)
         unchanged = Q(status=row.status, retries=row.retries, is_cancelled=row.is_cancelled)
-        unchanged &= Q(stop_request=row.stop_request)
+        unchanged &= Q(stop_request=row.stop_request, receipt=row.receipt, is_last=row.is_last)
         row.retries = retries
         # Take the arguments from the message, so that the task runs even if the row's key is gone.
         row.call = {**row.call, "args": call["args"], "kwargs": call["kwargs"]}

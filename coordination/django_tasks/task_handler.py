@@ -28,6 +28,7 @@ from coordination.django_tasks.batch_hooks import BatchHooks
 from coordination.django_tasks.batch_state import batch_state, is_started_by_batch
 from coordination.django_tasks.batched_results import BatchStart
 from coordination.django_tasks.core.attempt_rules import (
+    ALL_ERRORS,
     ErrorClasses,
     TaskPolicy,
     other_worker_delay_ms,
@@ -53,10 +54,14 @@ from coordination.django_tasks.message_body import (
 )
 from coordination.django_tasks.options import NO_OPTIONS, TaskOptions, options_of
 from coordination.django_tasks.ownership import foreign_sender
-from coordination.django_tasks.policy import merge
+from coordination.django_tasks.policy import attempt_limit, merge
 from coordination.django_tasks.tables import TaskRow
 from coordination.django_tasks.unique.starting import error_if_remote, postpone_if_held
-from coordination.django_tasks.unsuccessful_attempts import TaskFailure, UnsuccessfulAttempt
+from coordination.django_tasks.unsuccessful_attempts import (
+    TaskFailure,
+    UnsuccessfulAttempt,
+    return_to_queue,
+)
 from coordination.queues.api import Delivery
 from coordination.queues.client import acknowledgements
 from coordination.queues.client.attempt import HandlerAttempt
@@ -116,6 +121,8 @@ class TaskHandler(BatchHooks):
 
     def after_abort(self, attempt: HandlerAttempt, error: BaseException) -> bool:
         attempt.progress.label = self.label(attempt.delivery)
+        # The parent of a child process cannot know whether the task was called.
+        self._mark_called(attempt, self._policy(attempt.delivery).max_attempts)
         row = None
         with suppress(*DATABASE_ERRORS):
             row = self._recorder(attempt).running_row()
@@ -185,13 +192,19 @@ class TaskHandler(BatchHooks):
             return None
         if postpone_if_held(attempt, using=self._using):
             return None
-        found = results.start_attempt(
-            delivery.id,
-            _call_to_store(delivery),
-            receipt=receipt,
-            is_last=is_last,
-            using=self._using,
-        )
+        try:
+            found = results.start_attempt(
+                delivery.id,
+                _call_to_store(delivery),
+                receipt=receipt,
+                is_last=is_last,
+                using=self._using,
+                may_follow=partial(_may_follow_last_attempt, delivery),
+            )
+        except results.LastAttemptStarted:
+            if not self._end_after_last_attempt(attempt):
+                attempt.postpone(TAKEN_OVER)
+            return None
         if found is None:
             logger.info("%r has succeeded, or was cancelled or retried; skipping it", delivery)
         elif postpone_if_held(attempt, using=self._using):
@@ -208,9 +221,7 @@ class TaskHandler(BatchHooks):
         if row.finished_at is None:
             if row.stop_request is not None:
                 return False  # it is cancelled instead of started
-            lost = attempts_of(row.receipt)
-            # The row may show the queue's limit. Ask the code only once: its import may crash.
-            if delivery.attempts == lost + 1 and not _policy_for(delivery).is_last(lost):
+            if _has_raised_its_limit(delivery, row):
                 return False
         unsuccessful = self._unsuccessful(attempt)
         unsuccessful.fail(row, TaskFailure(error=results.vanished_worker(row), has_run=False))
@@ -218,13 +229,9 @@ class TaskHandler(BatchHooks):
             log_dead_letters(delivery.queue.name, [delivery.id])
         return True
 
-    def _apply_own_limit(self, attempt: HandlerAttempt, row: TaskRow, task: Task[..., Any]) -> bool:
+    def _apply_own_limit(self, attempt: HandlerAttempt, row: TaskRow, limit: int | None) -> bool:
         """Correct the row's `is_last` for the task. Return False if the task must not start."""
-        own = options_of(task)
-        if own.max_attempts is None:
-            return True
-        delivery = attempt.delivery
-        is_last = merge(own, delivery.queue.declared).is_last(delivery.attempts)
+        is_last = limit is not None and attempt.delivery.attempts >= limit
         if is_last == row.is_last:
             return True
         # After a crash, only the row tells whether the last attempt had started.
@@ -276,12 +283,13 @@ class TaskHandler(BatchHooks):
             return
         if self._end_if_expired(attempt, row, options_of(task)):
             return
-        if not self._apply_own_limit(attempt, row, task):
+        limit = attempt_limit(options_of(task), delivery.queue.declared)
+        if not self._apply_own_limit(attempt, row, limit):
             self._unsuccessful(attempt).undo_start(row)
             return
         try:
             result = results.to_task_result(row, task)
-            run = partial(self._run_or_skip, attempt, row, result)
+            run = partial(self._run_or_skip, attempt, row, result, limit)
             has_succeeded = self.call_task(attempt, run, what=f"task {task.module_path}")
         except BaseException as error:
             if attempt.progress.is_timed_out:
@@ -320,20 +328,47 @@ class TaskHandler(BatchHooks):
         elif (
             row is not None and not is_aborted and postpone_for(attempt, error, atomic=self.atomic)
         ):
+            attempt.is_only_start = False  # such a task gets here only by its own `Postpone`
             unsuccessful.undo_start(row, _free_run(attempt, row, error))
         else:
-            delay_ms = _retry_delay_ms(attempt.delivery, error, self._retry_on)
+            policy = self._policy(attempt.delivery)
+            if attempt.may_repeat is None:  # the task was not called, as when a key is missing
+                policy = replace(policy, retry_on=ALL_ERRORS)
+            delay_ms = _retry_delay_ms(attempt.delivery, error, policy)
             unsuccessful.fail(row, TaskFailure(error=error, delay_ms=delay_ms))
         return unsuccessful.has_failed
+
+    def _policy(self, delivery: Delivery) -> TaskPolicy:
+        return merge(
+            _options_for(delivery),
+            delivery.queue.declared,
+            retry_on=self._retry_on,
+            is_atomic=self.atomic is not None,
+        )
+
+    def _mark_called(self, attempt: HandlerAttempt, limit: int | None) -> None:
+        """Apply the task's policy from now on, because the attempt may have effects."""
+        attempt.is_only_start = limit == 1
+        attempt.may_repeat = partial(self._may_repeat, attempt.delivery)
+
+    def _may_repeat(self, delivery: Delivery, error: BaseException) -> bool:
+        """Return whether the task may run again, without an attempt, after an outage's error."""
+        policy = self._policy(delivery)
+        if policy.max_attempts == 1:
+            return False
+        if self.atomic is not None:
+            return True
+        return _retry_delay_ms(delivery, error, replace(policy, max_attempts=None)) is not None
 
     def _restart_cause(
         self, attempt: HandlerAttempt, row: TaskRow, error: BaseException
     ) -> Exception | None:
         """Return the interruption after which a task that was not stopped may start again."""
+        if attempt.is_only_start:
+            return None
         interruption = attempt.interruption
         if isinstance(interruption.error, TaskInterrupted) and isinstance(error, TaskInterrupted):
-            has_one_attempt = _policy_for(attempt.delivery).is_last(1)
-            return None if has_one_attempt and self.atomic is None else error
+            return error
         if not attempt_control.has_provisional_stop(attempt):
             return None
         # An atomic task gets another error if the watcher has ended its session.
@@ -342,12 +377,13 @@ class TaskHandler(BatchHooks):
         return interruption.error if is_affected and restarts < FREE_RESTARTS_MAX else None
 
     def _run_or_skip(
-        self, attempt: HandlerAttempt, row: TaskRow, result: TaskResult[..., Any]
+        self, attempt: HandlerAttempt, row: TaskRow, result: TaskResult[..., Any], limit: int | None
     ) -> bool:
         """Run the task and set `row.value`. Return False if it was postponed instead."""
         task = result.task
 
         def run() -> Any:
+            self._mark_called(attempt, limit)
             attempt_control.start_timeout(attempt, task)
             attempt.make_current(task.func)
             task_started.send(sender=type(task.get_backend()), task_result=result)
@@ -378,10 +414,11 @@ class TaskHandler(BatchHooks):
                 if not return_values.save_before_commit(
                     row, value, using=self._using, on_locked=check
                 ):
-                    attempt.postpone(TAKEN_OVER)
+                    return_to_queue(attempt, TAKEN_OVER)
             except DATABASE_ERRORS as error:
                 # A lost session may be the task's own doing, so `postpone_for` looks for an outage.
-                if classify(error) in (ErrorKind.CONFLICT, ErrorKind.TIMEOUT):
+                is_contended = classify(error) in (ErrorKind.CONFLICT, ErrorKind.TIMEOUT)
+                if is_contended and not attempt.is_only_start:
                     _postpone_unsaved(attempt, error)
                 raise
 
@@ -410,19 +447,35 @@ def _free_run(attempt: HandlerAttempt, row: TaskRow, error: BaseException) -> Fr
     )
 
 
-def _policy_for(delivery: Delivery, retry_on: ErrorClasses | None = None) -> TaskPolicy:
-    """Return the policy of a message's task, or its queue's if the task cannot be imported."""
-    own = NO_OPTIONS
+def _options_for(delivery: Delivery) -> TaskOptions:
+    """Return the own options of a message's task, or none if the task cannot be imported."""
     if is_call(delivery.body):
         with suppress(InvalidTask):
-            own = options_of(task_of(delivery.body))
-    return merge(own, delivery.queue.declared, retry_on=retry_on)
+            return options_of(task_of(delivery.body))
+    return NO_OPTIONS
 
 
-def _retry_delay_ms(
-    delivery: Delivery, error: BaseException, retry_on: ErrorClasses | None
-) -> int | None:
-    policy = _policy_for(delivery, retry_on)
+def _has_raised_its_limit(delivery: Delivery, row: TaskRow) -> bool:
+    """Return whether the row's attempt was the last only by the queue's limit, not the task's."""
+    lost = attempts_of(row.receipt)
+    if delivery.attempts != lost + 1:
+        return False  # ask the code only once, because its import may crash
+    limit = attempt_limit(_options_for(delivery), delivery.queue.declared)
+    return limit is None or lost < limit
+
+
+def _may_follow_last_attempt(delivery: Delivery, row: TaskRow) -> bool:
+    """Return whether a delivery may start, although the row shows another's last attempt."""
+    if delivery.lost or clock.monotonic() >= delivery.trusted_until:
+        return False  # the other delivery may be the later one
+    if attempts_of(row.receipt) >= delivery.attempts:
+        return True  # the message was redriven
+    if row.finished_at is not None:
+        return False
+    return row.stop_request is not None or _has_raised_its_limit(delivery, row)
+
+
+def _retry_delay_ms(delivery: Delivery, error: BaseException, policy: TaskPolicy) -> int | None:
     uniform = acknowledgements.jitter_of(delivery.receipt)
     decide = partial(retry_delay_ms, attempt=delivery.attempts, error=error, uniform=uniform)
     try:
@@ -437,7 +490,7 @@ def _retry_delay_ms(
 
 
 def _postpone_unsaved(attempt: HandlerAttempt, error: BaseException) -> None:
-    attempt.postpone(f"The task's result cannot be saved: {error_text(error)}")
+    return_to_queue(attempt, f"The task's result cannot be saved: {error_text(error)}")
 
 
 def _call_to_store(delivery: Delivery) -> TaskCall:

@@ -39,6 +39,20 @@ class TaskFailure:
     """Whether this delivery has run the task, and so counts as an attempt."""
 
 
+def return_to_queue(attempt: HandlerAttempt, reason: str, *, delay_ms: int = POSTPONE_MS) -> None:
+    """Have the consumer put the message back, without using an attempt if it may start again.
+
+    After a task's only start, the next delivery merely records how that has ended.
+    """
+    if attempt.is_only_start:
+        declared = attempt.delivery.queue.declared
+        receipt = attempt.delivery.receipt
+        retry = acknowledgements.for_retry(declared, receipt, delay_ms=delay_ms, error=reason)
+        attempt.progress.withdraw(retry)
+    else:
+        attempt.postpone(reason, delay_ms=delay_ms)
+
+
 class UnsuccessfulAttempt:
     """Writes the row of one attempt's task, and tells the consumer how to settle its message."""
 
@@ -92,16 +106,19 @@ class UnsuccessfulAttempt:
         reason: str = "",
         delay_ms: int = 0,
     ) -> Settlement:
-        """Return the task to its queue, without using an attempt."""
-        receipt = self._delivery.receipt
-        if row is not None and row.receipt == receipt:
+        """Return the task to its queue, as `return_to_queue` does, and let its row wait again."""
+        if row is not None and row.receipt == self._delivery.receipt:
             self.undo_start(row, free_run)
-        release = Settlement(receipt, SettleAction.RELEASE, delay_ms, reason)
-        self._attempt.progress.settle_as(release)
-        return release
+        return_to_queue(self._attempt, reason, delay_ms=delay_ms)
+        settlement = self._attempt.progress.requested
+        assert settlement is not None
+        self._attempt.progress.settle_as(settlement)
+        return settlement
 
     def undo_start(self, row: TaskRow, free_run: FreeRun | None = None) -> None:
         """Let the row of a postponed attempt wait again."""
+        if self._attempt.is_only_start:
+            return  # the row must keep the next delivery from starting
         self._control.discard_progress()
         state = batch_state(self._attempt)
         if state is not None and state.started is not None:

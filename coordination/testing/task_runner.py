@@ -27,7 +27,7 @@ from coordination.queues.client import acknowledgements
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.execution.attempt_runner import AttemptRunner
 from coordination.queues.client.handler_failures import capture_after_success
-from coordination.queues.core.outage_rules import OutageRecord
+from coordination.queues.client.outage_memory import OutageMemory
 from coordination.queues.core.resent_ids import original_of
 from coordination.queues.core.types import SettleAction, Settlement
 from coordination.queues.stores.publishing import Publication
@@ -57,7 +57,7 @@ class TaskRunner:
         self._publications_read = 0
         self._enqueued_by_tasks = 0
         self._runs: Counter[str] = Counter()
-        self._outages: dict[str, OutageRecord | None] = {}
+        self._outages = OutageMemory()
         self._timeline = delays.Timeline()
 
     def run(self) -> list[TaskResult[..., Any]]:
@@ -121,10 +121,10 @@ class TaskRunner:
             raise AssertionError(excess)
         self._runs[delivery.id] += 1
         attempt = HandlerAttempt(delivery)
-        attempt.outage = self._outages.get(delivery.id)
+        self._outages.recall(attempt, handler)
         with supervised(attempt, timeout_s=handler.timeout_s):
             settlement = _SandboxAttemptRunner(handler).run(attempt)
-        self._outages[delivery.id] = attempt.outage
+        self._outages.remember(attempt, handler, settlement)
         if settlement is not None:
             runs = self._runs[delivery.id]
             parked = self._timeline.park(delivery.queue, delivery.id, settlement, runs=runs)

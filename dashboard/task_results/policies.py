@@ -65,12 +65,7 @@ def _rules(policy: TaskPolicy, own: TaskOptions) -> tuple[PolicyRule, ...]:
         is_own=own.backoff_ms is not None or own.backoff_function is not None,
         is_code=policy.backoff_function is not None,
     )
-    errors = PolicyRule(
-        label=_("Retried errors"),
-        text=_retried_errors(policy),
-        is_own=own.retry_on is not None,
-        is_code=bool(policy.retry_on),
-    )
+    errors = _retried_errors(policy, own)
     timeout = PolicyRule(
         label=_("Time limit"),
         text=_("No limit") if policy.timeout_ms is None else span(policy.timeout_ms),
@@ -100,7 +95,16 @@ def _backoff(policy: TaskPolicy) -> str:
     )
 
 
-def _retried_errors(policy: TaskPolicy) -> str:
-    if policy.retry_on is None:
-        return _("All errors")
-    return ", ".join(kind.__name__ for kind in policy.retry_on) or _("No errors")
+def _retried_errors(policy: TaskPolicy, own: TaskOptions) -> PolicyRule:
+    is_code = False
+    if policy.max_attempts == 1:
+        text = _("No errors")
+    elif not policy.retry_on:
+        text = _("Only a crash of the worker")
+    elif BaseException in policy.retry_on:
+        text = _("All errors")
+    else:
+        text = ", ".join(kind.__name__ for kind in policy.retry_on)
+        is_code = True
+    is_own = own.retry_on is not None
+    return PolicyRule(label=_("Retried errors"), text=text, is_own=is_own, is_code=is_code)

@@ -14,6 +14,7 @@ from coordination.kernel.reprs import short_repr
 Backoff = Callable[[int, BaseException], float | timedelta | None]
 ErrorClasses = tuple[type[BaseException], ...]
 
+ALL_ERRORS: Final[ErrorClasses] = (BaseException,)
 OTHER_WORKER_WAIT_S: Final = 1_800
 """How long a task may wait for a worker that can run it, before it starts to use attempts."""
 _DELAY_MIN_S: Final = 1
@@ -37,8 +38,8 @@ class TaskPolicy:
     """Whether the task has chosen `backoff_ms`. Jitter then never shortens a delay."""
     backoff_function: Backoff | None = None
     """If there is one, it replaces the doubling delays."""
-    retry_on: ErrorClasses | None = None
-    """None retries every error."""
+    retry_on: ErrorClasses = ()
+    """The errors that are retried. A crash is retried in any case."""
     timeout_ms: int | None = None
 
     def is_last(self, attempt: int) -> bool:
@@ -99,9 +100,9 @@ def was_released(*, earlier_receipt: str, receipt: str, was_last: bool) -> bool:
     return not was_last and earlier_receipt.partition(".")[0] == receipt.partition(".")[0]
 
 
-def _is_retried(error: BaseException, retry_on: ErrorClasses | None) -> bool:
+def _is_retried(error: BaseException, retry_on: ErrorClasses) -> bool:
     # A crash is no error of the task: the OOM killer or a deployment may have caused it.
-    if retry_on is None or isinstance(error, (HandlerCrashed, *retry_on)):
+    if isinstance(error, (HandlerCrashed, *retry_on)):
         return True
     if isinstance(error, BaseExceptionGroup):  # as from asyncio.TaskGroup
         return all(_is_retried(member, retry_on) for member in error.exceptions)

@@ -28,6 +28,12 @@ class HandlerAttempt:
     """Data of the consumer's `Handler`. It is copied to a child process and back."""
     outage: OutageRecord | None = None
     """The consumer keeps this between deliveries. It is copied to a child process and back."""
+    hold: OutageRecord | None = None
+    """The outage that held back the message's function when this attempt began."""
+    may_repeat: Callable[[BaseException], bool] | None = None
+    """Whether the project's code may run again after an error. None until that code starts."""
+    is_only_start = False
+    """Whether a task with one attempt has started. Only its own `Postpone` may then release it."""
     ending = AttemptEnding.DONE
     """What an ack of this attempt means for health. It is copied back from a child process."""
     run_s = 0.0

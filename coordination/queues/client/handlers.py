@@ -14,6 +14,7 @@ from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handler_call import call_eagerly
 from coordination.queues.client.handler_failures import capture_after_success
+from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.queues.inbox.repository import Claim
 from coordination.queues.stores.companions import Companion
@@ -113,6 +114,7 @@ class FunctionHandler(Handler):
     def __call__(self, attempt: HandlerAttempt) -> None:
         def work() -> None:
             attempt.restart_timeout()
+            attempt.may_repeat = partial(_has_several_attempts, attempt.delivery)
             attempt.make_current(self._declared_function)
             call_eagerly(partial(self._function, attempt), what="handler")
 
@@ -145,6 +147,10 @@ class LoadedHandler(FunctionHandler):
 
     def __reduce__(self) -> tuple[object, ...]:
         return LoadedHandler, (self._load, self.atomic)
+
+
+def _has_several_attempts(delivery: Delivery, _error: BaseException) -> bool:
+    return not is_last_attempt(delivery.queue.declared, 1)
 
 
 def _call_sync(function: Callable[[Delivery], Any], attempt: HandlerAttempt) -> object:

@@ -60,17 +60,22 @@ runtime.register(reset=_failed_probes.clear)
 def find_outage(
     raised: BaseException, *, tries_write: bool, atomic: str | None
 ) -> ServerRef | None:
-    """Return the server that has caused `raised`, if a probe confirms its outage.
+    """Return the server behind `raised` or an error that it replaced, if a probe finds it down.
 
     Call this in the handler's thread. `atomic` is a database that is known to be no replica.
     """
-    suspects = filter(None, map(_server_of, causes(raised)))
+    suspects = filter(None, map(_server_of, causes(raised, with_context=True)))
     for server in dict.fromkeys(suspects):
         drop_read_only_sessions()
         if is_down(server, tries_write=tries_write, atomic=atomic):
             return server
         logger.warning("A handler's call to %s failed, but a probe finds no outage.", server)
     return None
+
+
+def has_caused(server: ServerRef, raised: BaseException) -> bool:
+    """Return whether `raised` is the server's error, or was raised `from` that."""
+    return server in map(_server_of, causes(raised))
 
 
 def is_down(server: ServerRef, *, tries_write: bool, atomic: str | None) -> bool:

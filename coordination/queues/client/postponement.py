@@ -38,11 +38,13 @@ def postpone_for(
     if may_commit(attempt.progress.state) and not attempt.is_error_examined:
         attempt.is_error_examined = True
         facts = replace(_examine(error, atomic), is_commit_pending=is_commit_pending)
+        if attempt.may_repeat is not None and (facts.down is not None or is_commit_pending):
+            facts = replace(facts, may_repeat=attempt.may_repeat(error))
         decision = after_error(facts, attempt.outage)
-        if decision.outage is not None:
-            _wait(attempt, decision.outage)
-        elif decision.step is NextStep.POSTPONE:
-            attempt.postpone("", delay_ms=decision.delay_ms)
+        attempt.outage = decision.outage or attempt.outage
+        if decision.step is not NextStep.FAIL:
+            reason = decision.outage.reason if decision.outage else ""
+            attempt.postpone(reason, delay_ms=decision.delay_ms)
     requested = attempt.progress.requested
     return requested if requested and requested.action is SettleAction.RELEASE else None
 
@@ -58,7 +60,7 @@ def requested_release(delivery: Delivery, error: BaseException) -> Settlement | 
 def postpone_during_outage(attempt: HandlerAttempt, *, atomic: str | None) -> bool:
     """Put the message back and return True, if an outage that its handler has met goes on.
 
-    Another call would only repeat the handler's other effects, such as an email.
+    A call would fail too, perhaps after other effects, such as an email.
     """
     outage = attempt.outage
     if outage is None or outage.server is None:
@@ -91,13 +93,16 @@ def _examine(error: BaseException, atomic: str | None) -> ErrorFacts:
     if facts.requested_delay_ms is not None or facts.is_rejection:
         return facts  # a probe could change nothing
     try:
-        is_full = any(classify(cause) is ErrorKind.FULL for cause in causes(error))
+        errors = causes(error, with_context=True)
+        is_full = any(classify(cause) is ErrorKind.FULL for cause in errors)
+        down = outage_probe.find_outage(error, tries_write=is_full, atomic=atomic)
         return replace(
             facts,
             text=error_text(error),
             is_outcome_unknown=has_unknown_outcome(error),
-            down=outage_probe.find_outage(error, tries_write=is_full, atomic=atomic),
+            down=down,
             is_full=is_full,
+            is_replaced=down is not None and not outage_probe.has_caused(down, error),
         )
     except Exception:  # it must not hide the handler's error
         logger.warning("Could not examine a handler's error.", exc_info=True)

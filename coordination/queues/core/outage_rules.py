@@ -2,6 +2,9 @@
 
 The same error can be an outage or the handler's own mistake, such as an idle transaction that the
 server has ended. A free repeat therefore needs a probe that confirms the outage.
+
+A message that must not run again fails instead. The other messages of its function are then held
+back until the server works, or the outage would fail them one after another.
 """
 
 from dataclasses import dataclass, replace
@@ -43,6 +46,8 @@ class OutageRecord:
     outages: int = 0
     backlog: int = 0
     """How many other messages of the consumer are waiting."""
+    holds_back_others: bool = False
+    """Whether the message has failed, and the other messages of its function must wait."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,6 +64,10 @@ class ErrorFacts:
     down: ServerRef | None = None
     """The server that raised the error, if a probe confirms its outage."""
     is_full: bool = False
+    is_replaced: bool = False
+    """Whether the handler has caught the server's error, and raised one that is not `from` it."""
+    may_repeat: bool = True
+    """Whether the message may run again after this error."""
 
 
 class NextStep(Enum):
@@ -70,7 +79,7 @@ class NextStep(Enum):
 
 
 class ErrorDecision(NamedTuple):
-    """The next step, the delay of a free repeat, and for WAIT the message's new record."""
+    """The next step, the delay of a free repeat, and the record of an outage to wait for."""
 
     step: NextStep
     delay_ms: int = 0
@@ -83,12 +92,14 @@ def after_error(facts: ErrorFacts, earlier: OutageRecord | None = None) -> Error
         return ErrorDecision(NextStep.POSTPONE, max(facts.requested_delay_ms, DELAY_MS_MIN))
     if facts.is_rejection:
         return ErrorDecision(NextStep.FAIL)
+    if not facts.may_repeat:
+        return ErrorDecision(NextStep.FAIL, outage=_hold(facts))
     if facts.is_outcome_unknown and not facts.is_atomic:
         return ErrorDecision(NextStep.FAIL)  # only the inbox could prevent a second effect
     outages = earlier.outages if earlier else 0
     if outages >= FREE_OUTAGES:
         return ErrorDecision(NextStep.FAIL)
-    if facts.down is not None:
+    if facts.down is not None and not facts.is_replaced:
         reason = f"The handler met an outage of {facts.down}: {facts.text}"
     elif facts.is_commit_pending:
         reason = f"The handler's commit has not finished: {facts.text}"
@@ -104,9 +115,26 @@ def after_error(facts: ErrorFacts, earlier: OutageRecord | None = None) -> Error
     return ErrorDecision(NextStep.WAIT, outage.delay_ms, outage)
 
 
+def held_back(own: OutageRecord | None, hold: OutageRecord, *, backlog: int) -> OutageRecord:
+    """Return the record of a message whose function is held back."""
+    record = own or OutageRecord(backlog=backlog)
+    return replace(record, reason=hold.reason, server=hold.server, is_full=hold.is_full)
+
+
 def prolonged(record: OutageRecord) -> OutageRecord:
     """Return the record of a message that must wait once more, for up to twice as long."""
     backlog_ms = min(record.backlog * BACKLOG_SPACING_MS, BACKLOG_DELAY_MS_MAX)
     limit_ms = max(DELAY_MS_MAX, backlog_ms)
     doubled_ms = max(POSTPONE_MS, 2 * record.delay_ms)
     return replace(record, delay_ms=min(doubled_ms, limit_ms))
+
+
+def _hold(facts: ErrorFacts) -> OutageRecord | None:
+    if facts.down is None:
+        return None
+    return OutageRecord(
+        reason=f"An earlier call failed in an outage of {facts.down}: {facts.text}",
+        server=facts.down,
+        is_full=facts.is_full,
+        holds_back_others=True,
+    )

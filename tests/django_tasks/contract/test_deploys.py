@@ -64,17 +64,13 @@ def test_message_is_ready_at_once_and_is_no_suspect(every_store, name, deploy, l
 
 
 @pytest.mark.parametrize("pool", POOLS)
-@pytest.mark.parametrize(
-    ("atomic", "ending"), [(None, ["FAILED", 1, TaskInterrupted]), ("default", ["READY", 0])]
-)
-def test_task_with_one_attempt_starts_again_only_if_atomic(
-    database, name, deploy, log, pool, atomic, ending
-):
+@pytest.mark.parametrize("atomic", [None, "default"])
+def test_task_with_one_attempt_does_not_start_again(database, name, deploy, log, pool, atomic):
     database.queue(name).redeclare(max_attempts=1)
     result = exporting.using(queue_name=name).enqueue(log)
     deploy(database, pool=pool, atomic=atomic)
-    assert summary(result) == ending
-    assert database.queue(name).stats().dead == (atomic is None)
+    assert summary(result) == ["FAILED", 1, TaskInterrupted]
+    assert database.queue(name).stats().dead == 1
 
 
 @pytest.mark.parametrize("task", [exporting, aexporting], ids=["sync", "async"])

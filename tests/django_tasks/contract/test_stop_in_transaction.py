@@ -34,7 +34,6 @@ def log(tmp_path):
 @pytest.fixture
 def start_export(database, name, worker, log):
     def start(options, **kwargs):
-        database.queue(name).redeclare(max_attempts=1)
         Group.objects.create(name="export")
         result = exporting.using(queue_name=name).enqueue(log, **kwargs)
         worker(database, **options)
@@ -78,6 +77,21 @@ def test_task_runs_again_after_the_views_rollback(start_export, log, options, sc
     release(log)
     assert summary(finished(result)) == ["SUCCESSFUL", 1]
     assert (lines(log).count("start"), has_result()) == (2, True)
+
+
+@pytest.mark.parametrize("options", WORKERS)
+def test_single_attempt_does_not_run_again_after_the_views_rollback(
+    database, name, start_export, log, options
+):
+    database.queue(name).redeclare(max_attempts=1)
+    result = start_export(options)
+    with transaction.atomic():
+        assert stop(result.id)
+        update_export()
+        transaction.set_rollback(True)
+    release(log)
+    assert summary(finished(result))[:2] == ["FAILED", 1]
+    assert lines(log).count("start") == 1
 
 
 def test_atomic_task_that_never_reports_loses_its_transaction(start_export, log):

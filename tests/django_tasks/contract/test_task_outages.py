@@ -1,8 +1,9 @@
-"""A task repeats without an attempt only after a confirmed outage of the server that it used."""
+"""After a confirmed outage, a task that may repeat waits. Any other holds back its function."""
 
 import asyncio
 from contextlib import nullcontext
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from django.contrib.auth.models import Group
@@ -12,7 +13,7 @@ from config.servers.ports import free_port
 from coordination import counter, distributed_atomic
 from coordination.django_tasks.framework import task
 from coordination.django_tasks.tables import TaskRow
-from coordination.queues.client import outage_probe
+from coordination.queues.client import exactly_once, outage_probe
 from coordination.queues.core import outage_rules
 from tests.support.connections.losing_proxy import LosingProxy
 from tests.support.connections.own_redis import own_redis
@@ -58,10 +59,10 @@ def call_body():
 
 @pytest.fixture
 def run(database, name):
-    """Deliver a task with one attempt once, in this thread, and return its result."""
+    """Deliver a task once, in this thread, and return its result."""
 
-    def deliver(body, **options):
-        database.queue(name).redeclare(max_attempts=1)
+    def deliver(body, *, max_attempts=2, **options):
+        database.queue(name).redeclare(max_attempts=max_attempts)
         bodies[:] = [body]
         result = call_body.using(queue_name=name).enqueue()
         attempt_next(database, name, **options)
@@ -96,7 +97,7 @@ def test_outage_of_one_database_stops_no_other_task(
 ):
     # At this delay, the waiting tasks would always be due, and their priority is higher.
     monkeypatch.setattr(outage_rules, "POSTPONE_MS", 5)
-    database.queue(name).redeclare(max_attempts=1)
+    database.queue(name).redeclare(max_attempts=2)
     log = str(tmp_path / "calls")
     waiting = [
         kind.using(queue_name=name, priority=50).enqueue(log) for kind in [report, areport] * 20
@@ -113,6 +114,85 @@ def test_outage_of_one_database_stops_no_other_task(
     assert len(TaskRow.objects.get(pk=waiting[0].id).free_runs) == 1
 
 
+@task
+def wrapping(path):
+    try:
+        report.call(path)
+    except OperationalError:
+        raise LookupError from None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "pool", "options"),
+    [
+        pytest.param(report, "threads", {}, marks=pytest.mark.core),
+        (areport, "processes", {}),
+        (wrapping, "threads", {}),
+        (report, "threads", {"max_attempts": 1}),
+    ],
+    ids=["default", "child", "wrapped", "single"],
+)
+def test_outage_fails_only_the_tasks_that_meet_it(
+    database, name, proxy, worker, tmp_path, kind, pool, options
+):
+    q = database.queue(name)
+    q.redeclare(visibility=30, **options)
+    log = str(tmp_path / "calls")
+    backlog = [kind.using(queue_name=name).enqueue(log) for _ in range(20)]
+    ordinary = task_bodies.add.using(queue_name=name).enqueue(1)
+    proxy.lead_to(free_port())
+    worker(database, pool=pool, concurrency=2)
+
+    assert summary(finished(ordinary)) == ["SUCCESSFUL", 1]
+    until(lambda: q.stats().totals.delivered > 1.5 * len(backlog) or not q.stats().held)
+    proxy.lead_to(proxy.server_port)
+    statuses = [finished(result).status for result in backlog]
+    assert statuses.count("FAILED") in (1, 2)
+    assert [result.attempts for result in backlog] == [1] * len(backlog)
+    assert len(Path(log).read_text().split()) == len(backlog)
+
+
+@pytest.mark.core
+@pytest.mark.parametrize(
+    ("options", "attempts"),
+    [
+        ({"retry_on": (ConnectionError,)}, 1),
+        ({"retry_on": (OperationalError,)}, 0),
+        ({"retry_on": (), "atomic": "default"}, 0),
+        ({"max_attempts": 1}, 1),
+        ({"max_attempts": 1, "atomic": "default"}, 1),
+    ],
+)
+def test_outage_repeats_only_a_task_that_may_repeat(run, proxy, options, attempts):
+    proxy.lead_to(free_port())
+    result = run(bank.counts, **options)
+    assert (result.is_finished, result.attempts) == (bool(attempts), attempts)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("commits", "status"), [(True, "SUCCESSFUL"), (False, "FAILED")])
+def test_single_attempt_in_doubt_waits_for_its_outcome(
+    database, name, run, proxy, monkeypatch, commits, status
+):
+    def transfer():
+        bank.add("transfer")
+        if commits:
+            crash_at_next_reply(proxy)
+        else:
+            ((pid,),) = bank.execute("SELECT pg_backend_pid()")
+            Effects("default").execute("SELECT pg_terminate_backend(%s, 30000)", pid)
+            proxy.lead_to(free_port())
+
+    monkeypatch.setattr(exactly_once, "COMMIT_WAIT_S", 0)
+    result = run(transfer, max_attempts=1, atomic=BANK)
+    assert not result.is_finished
+    proxy.lead_to(proxy.server_port)
+    bodies[:] = [starts := Mock(return_value=None)]
+    attempt_next(database, name, atomic=BANK)
+    assert (summary(result)[:2], starts.call_count) == ([status, 1], 0)
+
+
 @pytest.mark.core
 @pytest.mark.parametrize("atomic", [None, "default"])
 def test_task_does_not_wait_for_a_database_that_it_never_used(run, proxy, settings, caplog, atomic):
@@ -123,7 +203,7 @@ def test_task_does_not_wait_for_a_database_that_it_never_used(run, proxy, settin
     settings.COORDINATION = settings.COORDINATION | {"ATOMIC_DATABASES": ["default", BANK]}
     proxy.lead_to(free_port())
 
-    assert summary(run(lose_connection, atomic=atomic)) == ["FAILED", 1, OperationalError]
+    assert summary(run(lose_connection, atomic=atomic)) == ["READY", 1, OperationalError]
     assert "call to database 'default' failed" in caplog.text
 
 
@@ -151,7 +231,7 @@ def test_unknown_outcome_uses_an_attempt_even_in_an_outage(run, proxy, block, ch
 
     result = run(transfer)
     proxy.lead_to(proxy.server_port)
-    assert (result.status, result.attempts, bank.counts()["transfer"]) == ("FAILED", 1, 1)
+    assert (result.status, result.attempts, bank.counts()["transfer"]) == ("READY", 1, 1)
 
 
 @pytest.mark.core
@@ -170,8 +250,8 @@ def test_outage_that_commits_nothing_uses_no_attempt(run, proxy, block, caplog):
 
 
 @pytest.mark.core
-@pytest.mark.parametrize(("writes_both", "status"), [(False, "FAILED"), (True, "READY")])
-def test_outage_at_the_end_of_a_block(run, proxy, writes_both, status):
+@pytest.mark.parametrize(("writes_both", "attempts"), [(False, 1), (True, 0)])
+def test_outage_at_the_end_of_a_block(run, proxy, writes_both, attempts):
     """A reader's failure follows the commit. A second writer's failure prevents it."""
 
     def crash_after_commit(commit=connections["default"]._commit):
@@ -188,7 +268,7 @@ def test_outage_at_the_end_of_a_block(run, proxy, writes_both, status):
                 bank.counts()
                 patch.setattr(connections["default"], "_commit", crash_after_commit)
 
-    assert run(transfer).status == status
+    assert run(transfer).attempts == attempts
     assert Group.objects.filter(name="paid").exists() != writes_both
 
 
@@ -218,12 +298,12 @@ def test_atomic_task_that_idles_for_too_long_uses_an_attempt(run, proxy):
             )
         )
 
-    assert summary(run(charge, atomic=BANK))[:2] == ["FAILED", 1]
+    assert summary(run(charge, atomic=BANK))[:2] == ["READY", 1]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("is_back", "status"), [(False, "READY"), (True, "FAILED")])
-def test_another_store_is_probed_too(run, own_redis, settings, is_back, status):
+@pytest.mark.parametrize(("is_back", "attempts"), [(False, 0), (True, 1)])
+def test_another_store_is_probed_too(run, own_redis, settings, is_back, attempts):
     stores = settings.COORDINATION["STORES"] | {
         "own": {"BACKEND": "redis", "LOCATION": own_redis.url}
     }
@@ -237,4 +317,4 @@ def test_another_store_is_probed_too(run, own_redis, settings, is_back, status):
             if is_back:
                 own_redis.start()
 
-    assert run(count).status == status
+    assert run(count).attempts == attempts

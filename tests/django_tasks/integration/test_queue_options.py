@@ -134,5 +134,5 @@ def test_retry_on_applies_to_the_backend_a_queue_or_a_task(settings):
     assert policy_of(task_bodies.add).retry_on == ()
     bills = task_bodies.add.using(queue_name="bills")
     assert policy_of(bills).retry_on == (KeyError, OSError, queue.Empty)
-    assert policy_of(task_bodies.add.using(queue_name="any")).retry_on is None
+    assert policy_of(task_bodies.add.using(queue_name="any")).retry_on == (BaseException,)
     assert ConnectionError in policy_of(policy_tasks.choosy).retry_on

@@ -83,7 +83,8 @@ def test_options_follow_using_but_not_a_wrapper():
 @pytest.mark.parametrize(
     ("options", "attempts", "expected"),
     [
-        ({}, [1, 2, 3], [0.5, 1, None]),
+        ({}, [1], [None]),
+        ({"retry_on": Exception}, [1, 2, 3], [0.5, 1, None]),
         ({"max_attempts": 1}, [1, 2], [None, None]),
         ({"max_attempts": 99, "backoff": 30}, [1, 2, 7, 98, 99], [30, 60, 1920, 1920, None]),
         ({"max_attempts": 99, "backoff": 1}, [98], [600]),

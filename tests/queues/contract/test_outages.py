@@ -36,7 +36,7 @@ def short_pauses(monkeypatch):
 @pytest.mark.core(1)
 @pytest.mark.parametrize("kind", ["read-only", "stopped"])
 def test_handler_is_not_called_again_until_its_database_is_back(made, effects, kind, caplog):
-    q = made(max_attempts=1)
+    q = made(max_attempts=2)
     q.publish("x")
     calls = []
 
@@ -57,9 +57,30 @@ def test_handler_is_not_called_again_until_its_database_is_back(made, effects, k
 
 @on_redis
 @pytest.mark.core
+def test_single_attempt_is_not_repeated_and_holds_back_the_rest(made, effects):
+    q = made(max_attempts=1)
+    q.publish_many(list("abcde"))
+    calls = []
+
+    def write(message):
+        calls.append(message.body)
+        with transaction.atomic():
+            effects.add(message.body)
+
+    with ExitStack() as stack:
+        with database_outage("read-only"):
+            stack.enter_context(running(q, write, concurrency=1))
+            until(lambda: q.stats().totals.delivered > 20)
+        until(lambda: q.stats().held == 0)
+    assert sorted(calls) == list("abcde")
+    assert (q.stats().dead, effects.counts()) == (1, dict.fromkeys("bcde", 1))
+
+
+@on_redis
+@pytest.mark.core
 def test_message_that_causes_outages_uses_an_attempt_after_the_free_ones(made, monkeypatch):
     monkeypatch.setattr(outage_rules, "FREE_OUTAGES", 2)
-    q = made(max_attempts=1)
+    q = made(max_attempts=2, backoff=0.01)
     q.publish("x")
     outage = ExitStack()
     find_outage = outage_probe.find_outage
@@ -67,7 +88,7 @@ def test_message_that_causes_outages_uses_an_attempt_after_the_free_ones(made, m
 
     def stop_database(message):
         calls.append(message.attempts)
-        if len(calls) <= 3:
+        if len(calls) <= 4:
             outage.enter_context(database_outage("stopped"))
             connection.ensure_connection()
 
@@ -78,13 +99,13 @@ def test_message_that_causes_outages_uses_an_attempt_after_the_free_ones(made, m
     monkeypatch.setattr(outage_probe, "find_outage", confirm_and_end_outage)
     with running(q, stop_database):
         until(lambda: q.stats().dead or q.stats().totals.acked)
-    assert (calls, q.stats().dead) == ([1, 1, 1], 1)
+    assert (calls, q.stats().dead) == ([1, 1, 1, 2], 1)
 
 
 @on_redis
 @pytest.mark.parametrize("atomic", [True, False])
 def test_full_database_is_confirmed_by_a_trial_write(made, effects, atomic):
-    q = made(max_attempts=1)
+    q = made(max_attempts=2)
     q.publish("x")
     calls = []
 

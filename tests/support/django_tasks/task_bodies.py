@@ -11,7 +11,7 @@ from django.contrib.auth.models import Group
 from django.db import transaction
 
 from coordination import Postpone, Reject, locked
-from coordination.django_tasks import report_progress
+from coordination.django_tasks import report_progress, task_options
 from coordination.django_tasks.framework import TaskContext, task
 from coordination.testing.child_processes import die
 from tests.support.queues.handlers import write
@@ -23,6 +23,7 @@ def add(*numbers: int, **more: int) -> int:
     return sum(numbers) + sum(more.values())
 
 
+@task_options(retry_on=Exception)
 @task(takes_context=True)
 def third_time(context: TaskContext[Any, Any], name: str) -> int:
     if context.attempt < 3:
@@ -127,6 +128,7 @@ def noted(path, line):
         file.write(f"{line}\n")
 
 
+@task_options(retry_on=Exception)
 @task(takes_context=True)
 def scripted(context, path, steps):
     """Create a group, and then take the next of `steps`. The file counts the calls."""
@@ -144,6 +146,7 @@ def scripted(context, path, steps):
             raise Postpone(delay)
 
 
+@task_options(retry_on=Exception)
 @task(takes_context=True)
 async def ascripted(context, path, steps):
     return await sync_to_async(scripted.func)(context, path, steps)

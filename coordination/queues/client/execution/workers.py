@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
 from functools import partial
 from itertools import count
 from typing import Final
 
-from coordination import runtime
 from coordination.connections.django_db.lifecycle import KEEP_S
 from coordination.connections.thread_pools import bind_worker
 from coordination.exceptions import CoordinationError, HandlerTimeout
@@ -25,9 +22,9 @@ from coordination.queues.client.execution.settler import MessageSettler
 from coordination.queues.client.execution.stall_tracker import OverrunningThread
 from coordination.queues.client.execution.watchdog import HandlerWatchdog
 from coordination.queues.client.handlers import Handler
+from coordination.queues.client.outage_memory import OutageMemory
 from coordination.queues.client.prefetch_buffer import PrefetchBuffer
 from coordination.queues.core.attempt_pace import AttemptPace
-from coordination.queues.core.outage_rules import OutageRecord
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.runtime import clock
@@ -37,13 +34,8 @@ logger = logging.getLogger(__name__)
 STUCK_THREADS_MAX: Final = 16
 """How many more threads than `concurrency` may be stuck in handlers that have timed out."""
 JOIN_S: Final = 0.1
-_RETURNING: Final = (SettleAction.RELEASE, SettleAction.RETRY)
 
 RunAttempt = Callable[[], Settlement | None]
-
-OUTAGE_RECORDS_MAX: Final = 100_000
-OUTAGE_RETENTION_S: Final = 3_600.0
-"""After this time, another consumer has probably finished the message."""
 
 
 class _Replaced(Exception):
@@ -84,7 +76,7 @@ class Workers:
         self._threads: set[threading.Thread] = set()
         self._stuck: list[OverrunningThread] = []
         self._pool = WorkerPool(threads=options.workers, has_timeout=options.timeout is not None)
-        self._outages = _OutageMemory()
+        self._outages = OutageMemory()
         self._numbers = count()
         self._watchdog = None
         if server is None and (options.timeout is not None or handler.is_interruptible):
@@ -201,7 +193,7 @@ class Workers:
         activity.running[delivery] = RunningAttempt(self._handler, attempt, started, self._pool)
         if is_timed:
             attempt.timeout_s = self._options.timeout
-            attempt.outage = self._outages.pop(delivery.id)
+            self._outages.recall(attempt, self._handler)
             if delivery.suspect:
                 activity.record_expired_lease(self._handler, delivery)
         try:
@@ -218,8 +210,7 @@ class Workers:
         ended = clock.monotonic()
         attempt.run_s = ended - started
         attempt.pause_s = attempt.pace.longest_pause_until(ended)
-        if attempt.outage is not None and outcome is not None and outcome.action in _RETURNING:
-            self._outages.add(delivery.id, attempt.outage)
+        self._outages.remember(attempt, self._handler, outcome)
         waits = outcome is not None and outcome.action is SettleAction.ACK and not is_last
         if outcome is None:
             self._settler.drop([attempt])
@@ -233,33 +224,3 @@ class Workers:
             handler_s=clock.monotonic() - started if is_timed and not is_last else None,
             takes_next=not runner.is_spent,
         )
-
-
-class _OutageMemory:
-    """Keeps the `OutageRecord` of each waiting message until the message returns."""
-
-    def __init__(self) -> None:
-        self._mutex = runtime.mutex()
-        self._records = OrderedDict[str, tuple[float, OutageRecord]]()
-
-    def pop(self, message_id: str) -> OutageRecord | None:
-        """Remove and return the message's record, if it has one."""
-        if not self._records:
-            return None
-        with self._mutex:
-            _, record = self._records.pop(message_id, (0.0, None))
-            self._prune()
-        return None if record is None else replace(record, backlog=len(self._records))
-
-    def add(self, message_id: str, record: OutageRecord) -> None:
-        """Keep a record if there is room. Evicting the oldest would lose each before its use."""
-        with self._mutex:
-            if len(self._records) < OUTAGE_RECORDS_MAX:
-                self._records[message_id] = (clock.monotonic() + OUTAGE_RETENTION_S, record)
-
-    def _prune(self) -> None:
-        while self._records:
-            expires_at, _ = next(iter(self._records.values()))
-            if expires_at > clock.monotonic():
-                return
-            self._records.popitem(last=False)

@@ -58,8 +58,8 @@ def merge(
     """Return the policy of a task with `own` options, in a queue with the other options."""
     if own.retry_on is not None:
         retry_on = own.retry_on
-    elif retry_on is None:
-        retry_on = ALL_ERRORS if is_atomic or _asks_for_retries(own, queue) else ()
+    elif retry_on is None and (is_atomic or _asks_for_retries(own, queue)):
+        retry_on = ALL_ERRORS
     backoff_ms = queue.backoff_ms
     backoff_max_ms = queue.backoff_max_ms
     if own.backoff_ms is not None:
@@ -71,7 +71,8 @@ def merge(
         backoff_max_ms=backoff_max_ms,
         has_own_backoff=own.backoff_ms is not None,
         backoff_function=own.backoff_function,
-        retry_on=retry_on,
+        retry_on=retry_on or (),
+        is_default=retry_on is None,
         timeout_ms=own.timeout_ms or timeout_ms,
     )
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final
 
 from coordination import conf
@@ -62,6 +62,7 @@ from coordination.django_tasks.unsuccessful_attempts import (
     UnsuccessfulAttempt,
     return_to_queue,
 )
+from coordination.kernel.handler_signals import is_rejection
 from coordination.queues.api import Delivery
 from coordination.queues.client import acknowledgements
 from coordination.queues.client.attempt import HandlerAttempt
@@ -331,12 +332,21 @@ class TaskHandler(BatchHooks):
             attempt.is_only_start = False  # such a task gets here only by its own `Postpone`
             unsuccessful.undo_start(row, _free_run(attempt, row, error))
         else:
-            policy = self._policy(attempt.delivery)
-            if attempt.may_repeat is None:  # the task was not called, as when a key is missing
-                policy = replace(policy, retry_on=ALL_ERRORS)
-            delay_ms = _retry_delay_ms(attempt.delivery, error, policy)
+            delay_ms = self._delay_after(attempt, error)
             unsuccessful.fail(row, TaskFailure(error=error, delay_ms=delay_ms))
         return unsuccessful.has_failed
+
+    def _delay_after(self, attempt: HandlerAttempt, error: BaseException) -> int | None:
+        """Return the delay before the next attempt, or None if the failure is final."""
+        delivery = attempt.delivery
+        policy = self._policy(delivery)
+        if attempt.may_repeat is None:  # the task was not called, as when a key is missing
+            return _retry_delay_ms(delivery, error, replace(policy, retry_on=ALL_ERRORS))
+        delay_ms = _retry_delay_ms(delivery, error, policy)
+        has_attempts_left = not policy.is_last(delivery.attempts)
+        if delay_ms is None and has_attempts_left and policy.is_default and not is_rejection(error):
+            _explain_final_failure(self.label(delivery))
+        return delay_ms
 
     def _policy(self, delivery: Delivery) -> TaskPolicy:
         return merge(
@@ -487,6 +497,16 @@ def _retry_delay_ms(delivery: Delivery, error: BaseException, policy: TaskPolicy
             exc_info=encryption.for_logging(mistake),
         )
         return decide(replace(policy, backoff_function=None))
+
+
+@cache  # once for each task and process
+def _explain_final_failure(task: str) -> None:
+    logger.warning(
+        "Task %s is not retried after an error, because no option asks for that. If it is safe to "
+        "repeat, put @task_options(max_attempts=5) above its @task, or set 'MAX_ATTEMPTS': 5 in "
+        "the backend's OPTIONS.",
+        task,
+    )
 
 
 def _postpone_unsaved(attempt: HandlerAttempt, error: BaseException) -> None:

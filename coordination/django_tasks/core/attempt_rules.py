@@ -40,6 +40,8 @@ class TaskPolicy:
     """If there is one, it replaces the doubling delays."""
     retry_on: ErrorClasses = ()
     """The errors that are retried. A crash is retried in any case."""
+    is_default: bool = False
+    """Whether no option says anything about retries."""
     timeout_ms: int | None = None
 
     def is_last(self, attempt: int) -> bool:

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 from django.db import OperationalError
 
-from coordination.django_tasks import results, retry
+from coordination.django_tasks import results, retry, task_handler
 from coordination.django_tasks.framework import task_backends
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.options import NO_OPTIONS
@@ -86,6 +86,14 @@ def test_default_that_an_early_release_saved_asks_for_nothing(database, name):
     declared = database.queue(name).declared
     unmarked = replace(declared, saved=replace(declared.saved, is_set={}))
     assert merge(NO_OPTIONS, unmarked).retry_on == ()
+
+
+def test_log_names_the_line_to_add_once(database, name, caplog):
+    task_handler._explain_final_failure.cache_clear()
+    for _ in range(2):
+        part.using(queue_name=name).enqueue("raise")
+        attempt_next(database, name)
+    assert caplog.text.count("@task_options(max_attempts=5)") == 1
 
 
 @pytest.mark.core

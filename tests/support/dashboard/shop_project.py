@@ -20,6 +20,7 @@ TASKS = {{"default": {{"BACKEND": "coordination.django_tasks.QueueBackend"}}}}
 TASKS = """
 import os, time
 from coordination import lock
+from coordination.django_tasks import task_options
 from coordination.django_tasks.framework import task
 
 def hang():
@@ -30,6 +31,7 @@ def hang():
 def sync_rates():
     hang()
 
+@task_options(max_attempts=5)
 @task
 def send_receipt():
     raise ConnectionError("the mail server refused the connection")

@@ -52,9 +52,8 @@ def check_what_is_retried():
     assert retried("default") == [False, False, False]
     assert retried("exports") == [False, False, True]
     assert retried("default", max_attempts=5, retry_on=()) == [False, False, True]
-    assert retried("exports", max_attempts=4) == [False, False, True]
     for queue_name in ("default", "exports"):
-        assert retried(queue_name, max_attempts=4, retry_on=Exception) == [True, True, True]
+        assert retried(queue_name, max_attempts=4) == [True, True, True]
     assert retried("exports", retry_on=(OSError,)) == [True, True, True]
 
 

@@ -116,12 +116,10 @@ class RandomClient(threading.Thread):
 
     def stop_recent_task(self):
         result = self.chance.choice(self.results[-5:])
-        # A slow rollback of a stop restarts its task by design, even with one attempt.
-        may_restart = result.task.queue_name == ATOMIC or policy_of(result.task).max_attempts > 1
         with transaction.atomic():
             stop(result.id)
             pass_time(self.chance.choice((0, 0.2)))
-            transaction.set_rollback(may_restart and self.chance.random() < 0.4)
+            transaction.set_rollback(self.chance.random() < 0.4)
 
 
 class Disruptor:
@@ -237,7 +235,7 @@ def broken_rules(result, *, starts, effects):
         yield "is SUCCESSFUL without its effect"
     if is_atomic and effects != int(is_successful):
         yield "has not committed exactly if it is SUCCESSFUL"
-    if not is_atomic and max_attempts == 1 and starts > 1:
+    if max_attempts == 1 and starts > 1:
         yield "has started again"
     if any(error in (Declined, HandlerTimeout) for error in errors[:-1]):
         yield "was retried after its own error"

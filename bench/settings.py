@@ -10,7 +10,7 @@ from config.settings import COORDINATION, DATABASES, INSTALLED_APPS, NODE, REDIS
 INSTALLED_APPS = [*INSTALLED_APPS, "bench"]
 # `bench.worker.*` runs in workers; the other participants run in the caller.
 COORDINATION = COORDINATION | {"PARTICIPANTS": [("bench.worker.*", NODE)]}
-# The hand-written baseline and the signed task's caller need a result backend.
+# The hand-written baseline needs a result backend.
 CELERY_RESULT_BACKEND = redis_database(REDIS_URL, 3)
 CELERY_IMPORTS = ["bench.transactions.naive_tasks"]
 # Use Django's defaults, without the project's persistent connections and prepared statements.
@@ -32,8 +32,7 @@ if URLS := os.environ.get("BENCH_ACCEPTORS"):
     COORDINATION["CONSENSUS"] = {"ACCEPTORS": list(ACCEPTORS)}
 if LOCATION := os.environ.get("RABBITMQ_URL"):
     COORDINATION["STORES"]["rabbitmq"] = {"BACKEND": "rabbitmq", "LOCATION": LOCATION}
-# Every part runs without encryption and signing, except where the security part turns one on.
+# Every part runs without encryption, except where the security part turns it on.
 KEYS = {"bench": b64encode(b"only-for-the-bench".ljust(32, b".")).decode()}
-for feature in ("encryption", "signing"):
-    is_on = os.environ.get("BENCH_SECURITY") == feature
-    COORDINATION[feature.upper()] = {"KEYS": KEYS} if is_on else {}
+is_on = os.environ.get("BENCH_SECURITY") == "encryption"
+COORDINATION["ENCRYPTION"] = {"KEYS": KEYS} if is_on else {}

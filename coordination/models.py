@@ -14,6 +14,7 @@ from coordination.celery_outbox.tables import (
     CeleryRollup,
     CeleryWorker,
 )
+from coordination.celery_support.tables import HandledCall, RejectedCall
 from coordination.consensus.stores.tables import AcceptorCell, ConsensusSeat, RegisterRow
 from coordination.counters.observe.records import CounterRecord, CounterWatch
 from coordination.counters.stores.tables import (
@@ -125,6 +126,7 @@ __all__ = [
     "EventRowTable",
     "Failure",
     "FencedModel",
+    "HandledCall",
     "HistoryBucket",
     "InboxRecord",
     "Incident",
@@ -155,6 +157,7 @@ __all__ = [
     "QueueWaiter",
     "QueueWatch",
     "RegisterRow",
+    "RejectedCall",
     "RollUp",
     "ScheduleRow",
     "StoreMark",

@@ -58,9 +58,10 @@ HOLDS = frozenset({"counterhold", "queuehold"})
 """The models of capacity that transactions have reserved. They exist wherever queues do."""
 OF_SQLITE = frozenset({"counterevent", "queueevent"})
 """The models that exist only in SQLite databases that are used as a store."""
-PORTABLE = _WITH_PROJECT_ROWS | TASKS
+PORTABLE = _WITH_PROJECT_ROWS | TASKS | {"handledcall", "rejectedcall"}
 """The only tables that Concord creates in databases other than PostgreSQL and SQLite, such as
-MySQL. Their rows must commit in the same transaction as the project's own rows.
+MySQL. Their rows must commit in the same transaction as the project's own rows, or belong to the
+Celery API, which needs no PostgreSQL.
 """
 
 

@@ -1,4 +1,4 @@
-"""Benchmarks of the cost of encryption and of signed tasks."""
+"""Benchmarks of the cost of encryption."""
 
 from bench.security.runner import measure
 

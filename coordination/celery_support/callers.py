@@ -9,6 +9,7 @@ from contextvars import ContextVar
 from fnmatch import fnmatchcase
 
 from coordination import conf
+from coordination.celery_support import relays
 from coordination.celery_support.default_routes import TASK_PREFIX
 from coordination.exceptions import NotPermitted
 from coordination.kernel.names import name_text
@@ -41,8 +42,8 @@ def scope() -> TaskCaller | None:
 
     Return None if there are no limits: the message is unsigned, or signed by this project.
     """
-    signing, owner = conf.current().signing, signer()
-    return None if signing is None or owner is None else signing.callers.get(owner)
+    owner = signer()
+    return None if owner is None else conf.current().signing.callers.get(owner)
 
 
 def may_use_name(name: object) -> bool:
@@ -65,13 +66,14 @@ def require_task(task: str) -> None:
         raise _not_listed(f"use the task {short_repr(task, 100)}", "TASKS")
 
 
-def require_callback(task: str) -> None:
+def require_callback(task: str, signature: relays.Fields) -> None:
     """Raise NotPermitted unless the running task's sender may use `task` as a callback."""
     # The project would send such a callback with its own key, which has no scope.
-    if scope() is not None and task.startswith(TASK_PREFIX):
+    names_own_task = task.startswith(TASK_PREFIX) or relays.carries_calls(task, signature)
+    if scope() is not None and names_own_task:
         raise NotPermitted(
-            f"Caller {signer()!r} may not name Concord's task {short_repr(task, 100)} as a "
-            "callback. Call that task from a callback of your own."
+            f"Caller {signer()!r} may not call Concord's tasks through the callback "
+            f"{short_repr(task, 100)}. Call them from a callback of your own."
         )
     require_task(task)
 

@@ -9,19 +9,21 @@ from typing import Any, Final
 
 from celery import shared_task
 
-from coordination import conf
 from coordination.audit.actions import Action
 from coordination.audit.api import origin
 from coordination.celery_support import (
     authentication,
     callers,
+    celery_hooks,  # noqa: F401 - installs the hook that signs
     refusals,
+    rejections,
+    relays,
     replays,
     senders,
     task_messages,
     task_results,
 )
-from coordination.celery_support.signing_proxy import SigningProxy
+from coordination.celery_support.encrypting_proxy import EncryptingProxy
 from coordination.celery_support.task_messages import TaskCall
 from coordination.connections import celery_compat
 from coordination.exceptions import (
@@ -78,16 +80,20 @@ class _PublicTask:
         try:
             call, envelope = authentication.authenticate(task, args, kwargs)
         except (BadSignature, DecryptionFailed) as error:
-            _reject(task, error)
+            _reject(task, kwargs, error)
             if self.action is not None:
                 with origin("task"):
                     refusals.record(self.action, kwargs, actor=None, cause=error)
             return error_response(error)
         respond = partial(call_for_response, self._perform, task.request, call, envelope)
+        is_own = envelope is None or authentication.is_own(envelope)
         try:
-            response = respond() if envelope is None else replays.run_once(envelope, respond)
+            response = replays.run_once(envelope, respond, is_own=is_own) if envelope else respond()
         except CoordinationError as error:
             return error_response(error)
+        finally:
+            if not is_own and relays.carries_calls(self.name, vars(task.request)):
+                relays.distrust()  # the callbacks that a caller has signed have no scope
         if self.returns_payloads and call.was_encrypted:
             return task_results.encrypt_response(self.name, response)
         return response
@@ -98,13 +104,18 @@ class _PublicTask:
             op_id = replays.message_id(envelope)
         kwargs = self._with_op_id(call.kwargs, op_id)
         if envelope is not None and self.action is not None:
-            kwargs["actor"] = envelope.sender
+            names_actor = "actor" in kwargs and authentication.is_own(envelope)
+            kwargs["actor"] = kwargs["actor"] if names_actor else envelope.sender
         with (
             callers.signed_by(None if envelope is None else envelope.sender),
             origin("task", address=request.origin or ""),
         ):
-            self._authorize(call.args, kwargs)
-            return self.function(*call.args, **kwargs)
+            try:
+                self._authorize(call.args, kwargs)
+                return self.function(*call.args, **kwargs)
+            except NotPermitted as error:
+                rejections.report(self.name, error, sender=callers.signer() or "")
+                raise
 
     def _authorize(self, args: Sequence[Any], arguments: Mapping[str, Any]) -> None:
         try:
@@ -154,8 +165,8 @@ def json_task(
     Args:
         name: the task's name.
         function: the handler.
-        action: the operator action that the task performs. For a signed call, the `actor`
-            argument is set to the sender's name.
+        action: the operator action that the task performs. For a call of another service, the
+            `actor` argument is set to that service's name.
         returns_payloads: whether to encrypt the response to an encrypted call.
     """
     handler = _PublicTask(
@@ -174,10 +185,9 @@ def json_task(
 def internal_task(name: str) -> Callable[[Callable[..., Any]], Any]:
     """Return a decorator that declares a Celery task for Concord's internal use.
 
-    If signing is on, the task trusts only this project's own keys, not those in SIGNING["CALLERS"].
-    The exception is a function with the parameter `sealed`, which carries a signed message from
-    another project (a peer). A call with that argument is not verified here, so the function must
-    verify it.
+    The task trusts only this project's own keys, not those in SIGNING["CALLERS"]. The exception is
+    a function with the parameter `sealed`, which carries a signed message from another project (a
+    peer). A call with that argument is not verified here, so the function must verify it.
     """
 
     def declare(function: Callable[..., Any]) -> Any:
@@ -193,10 +203,9 @@ def internal_task(name: str) -> Callable[[Callable[..., Any]], Any]:
                         task, args, kwargs, own_keys_only=True
                     )
             except (BadSignature, DecryptionFailed) as error:
-                _reject(task, error)
+                _reject(task, kwargs, error)
                 return "refused"
-            if conf.current().signing is not None:
-                authentication.drop_follow_ups(task.request)
+            authentication.drop_follow_ups(task.request)
             task.request.update({SIGNED_ID: replays.message_id(envelope) if envelope else ""})
             return function(*call.args, **call.kwargs)
 
@@ -214,8 +223,8 @@ def _declare(
     run: Callable[[Any, Sequence[Any], Mapping[str, Any]], Any],
     bind: Callable[[Sequence[Any], Mapping[str, Any]], object],
     **options: Any,
-) -> SigningProxy:
-    """Register the Celery task `name`, and return a proxy that signs calls to it.
+) -> EncryptingProxy:
+    """Register the Celery task `name`, and return a proxy that encrypts calls to it.
 
     Methods are overridden through options of `shared_task`, not in a subclass, so that the task
     still inherits from the project's own task base class.
@@ -235,6 +244,7 @@ def _declare(
     options |= {
         # Celery validates the arguments of `apply_async` by calling `__header__`.
         "__header__": staticmethod(check_arguments),
+        "apply": _apply,
         "apply_async": _apply_async,
         "before_start": _before_start,
         "decrypt_response": staticmethod(partial(task_results.decrypt_response, name)),
@@ -242,7 +252,7 @@ def _declare(
         "resultrepr_maxsize": _RESULT_CHARS_MAX,
     }
     declare: Any = shared_task(name=name, bind=True, **DURABLE_TASK_OPTIONS, **options)
-    return SigningProxy(declare(task)._get_current_object, __doc__=function.__doc__)
+    return EncryptingProxy(declare(task)._get_current_object, __doc__=function.__doc__)
 
 
 def _task_signature(function: Callable[..., Any]) -> inspect.Signature:
@@ -253,6 +263,11 @@ def _task_signature(function: Callable[..., Any]) -> inspect.Signature:
     ]
     bound_task = inspect.Parameter("self", inspect.Parameter.POSITIONAL_OR_KEYWORD)
     return inspect.Signature([bound_task, *parameters])
+
+
+def _apply(task: Any, /, *args: Any, **options: Any) -> Any:
+    with authentication.is_applying.set(True):
+        return super(type(task), task).apply(*args, **options)
 
 
 def _apply_async(task: Any, /, *args: Any, **options: Any) -> Any:
@@ -273,8 +288,8 @@ def _decrypting_result(task: Any, task_id: str, **_: Any) -> task_results.Decryp
     return result
 
 
-def _reject(task: Any, error: CoordinationError) -> None:
-    logger.error("Rejected a message for %s: %s", task.name, error)
+def _reject(task: Any, kwargs: Mapping[str, Any], error: CoordinationError) -> None:
+    rejections.report(task.name, error, sender=authentication.claimed_sender(task.request, kwargs))
     authentication.drop_follow_ups(task.request)
 
 
@@ -288,8 +303,6 @@ def call_for_response(
         # Without a result backend, the caller never sees the response.
         if isinstance(error, InvalidArgument):
             logger.warning("A task was called with invalid arguments: %s", error)
-        elif isinstance(error, NotPermitted):
-            logger.warning("A task was refused: %s", error)
         return error_response(error)
 
 

@@ -14,7 +14,6 @@ from celery.exceptions import QueueNotFound
 from coordination import conf
 from coordination.celery_support import application, senders, sending, task_messages
 from coordination.celery_support.default_routes import TASK_PREFIX
-from coordination.celery_support.task_messages import TaskCall
 from coordination.connections import celery_compat
 from coordination.exceptions import InvalidArgument, StoreUnavailable
 
@@ -29,18 +28,11 @@ place of sending a message.
 
 
 def send_direct(name: str, kwargs: dict[str, Any], *, queue: str, **options: Any) -> None:
-    """Send an internal task to this queue and to no other. Raises as `sending.confirmed` does.
-
-    If signing is on, the message is signed. A message for another project (a peer) is not signed
-    again, because its content, `kwargs["sealed"]`, is signed already.
-    """
+    """Send an internal task to this queue and to no other. Raises as `sending.confirmed` does."""
     if (consume := local_consumers.get(queue)) is not None:
         consume(name, kwargs)
         return
     options = senders.with_sender(options) | {"kwargs": kwargs, **direct_to(queue)}
-    if conf.current().signing is not None and "sealed" not in kwargs:
-        call = TaskCall(args=(), kwargs=kwargs)
-        options = task_messages.protect_message(name, call, options, encrypt=False)
     sending.confirmed(lambda: current_app.send_task(name, **options), app=current_app)
 
 
@@ -112,21 +104,18 @@ def send_signature(payload: Mapping[str, Any], **options: Any) -> None:
     if current_app.conf.task_always_eager and signature.get("subtask_type"):
         # An eager chain gives its id to every step, which Concord's tasks would take for repeats.
         options.pop("task_id", None)
-    if str(signature.task).startswith(TASK_PREFIX) and task_messages.is_enabled():
-        signature, options = _protected(signature.clone(options.pop("args", ())), options)
+    if str(signature.task).startswith(TASK_PREFIX) and not current_app.conf.task_always_eager:
+        signature = _encrypted(signature.clone(options.pop("args", ())))
     sending.confirmed(lambda: signature.apply_async(**options), app=current_app)
 
 
-def _protected(signature: Any, options: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
-    """Sign and encrypt, as configured, a stored Celery signature of one of Concord's tasks.
-
-    Return a Celery signature without arguments, and the `apply_async` options that carry the call.
-    """
-    call = task_messages.read_own_signature(signature.task, signature.args, signature.kwargs)
-    encrypt = not current_app.conf.task_always_eager
-    options = signature.options | options
-    message = task_messages.protect_message(signature.task, call, options, encrypt=encrypt)
-    return Signature(signature.task, app=current_app), message
+def _encrypted(signature: Any) -> Any:
+    """Encrypt the arguments of a Celery signature of one of Concord's tasks, if that is on."""
+    call = task_messages.decrypt_arguments(signature.task, signature.args, signature.kwargs)
+    call = task_messages.encrypt_arguments(signature.task, call)
+    signature.args = call.args
+    signature.kwargs = call.kwargs
+    return signature
 
 
 def require_routable(payload: Mapping[str, Any], *, what: str) -> None:

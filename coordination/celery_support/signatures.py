@@ -31,8 +31,8 @@ def to_payload(signature: Signature[Any], *results: object, what: str) -> dict[s
     payload = dict(signature)
     payload.pop("chord_size", None)
     if signature["task"].startswith(TASK_PREFIX):
-        # Its envelope could expire before it is sent, so `routing.send_signature` signs it again.
-        call = task_messages.read_own_signature(payload["task"], payload["args"], payload["kwargs"])
+        # `routing.send_signature` encrypts the arguments again, with the key of that time.
+        call = task_messages.decrypt_arguments(payload["task"], payload["args"], payload["kwargs"])
         payload |= {"args": call.args, "kwargs": call.kwargs}
     json_arguments(payload, what=what, typed=True)
     routing.require_routable(payload, what=what)
@@ -64,7 +64,7 @@ def parse_allowed(payload: object, *, what: str = "then") -> Signature[Any]:
             "COORDINATION['CONTINUATIONS'] does not allow. To allow the task, add its name to "
             "that setting."
         )
-    callers.require_callback(task)
+    callers.require_callback(task, payload)
     assert isinstance(payload, dict)
     parts = {part: value for part, value in payload.items() if value}
     options = parts.pop("options", {})

@@ -1,15 +1,14 @@
 """Signs and encrypts the calls of Concord's Celery tasks, and reads such calls.
 
 A call is the JSON object {"args": [...], "kwargs": {...}, "request": {...}}. `request` holds the
-fields of Celery's protocol that decide where the response goes. It is null in a call that travels
-inside another message, such as a later step of a chain, because Celery sets those fields later.
+fields of Celery's protocol that decide when the call runs and where the response goes. It is null
+in a call that travels inside another message, because Celery sets those fields later.
 
 A message carries its call in one of three places:
 
     kwargs["signed"]            a signed envelope whose arguments are the call, possibly encrypted
-    kwargs["encrypted"]         the encrypted call, if signing is off
-    headers["concord_signed"]   a signed envelope beside the plain arguments, so that workers of
-                                releases without signing still run the task
+    kwargs["encrypted"]         the encrypted call, until it is published and so signed
+    headers["concord_signed"]   a signed envelope beside the plain arguments, from release 0.9
 """
 
 import secrets
@@ -19,11 +18,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final
 
-from celery import current_app, uuid
-from celery.utils.functional import maybe_list
 from celery.utils.time import maybe_make_aware
 
 from coordination import conf
+from coordination.celery_support import relays, signing_keys
 from coordination.connections import celery_json
 from coordination.exceptions import BadSignature, InvalidArgument
 from coordination.kernel import signed_envelopes
@@ -34,8 +32,6 @@ from coordination.security import encryption
 SIGNED: Final = "signed"
 ENCRYPTED: Final = "encrypted"
 SIGNED_HEADER: Final = "concord_signed"
-_HEADER_CHARS_MAX: Final = 32 * 1024
-"""The largest envelope in a header. RabbitMQ needs all headers to fit into one frame."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,74 +44,61 @@ class TaskCall:
     was_encrypted: bool = False
 
 
-def is_enabled() -> bool:
-    """Return whether this process signs or encrypts the calls that it sends."""
-    return conf.current().signing is not None or encryption.current_key_id() is not None
-
-
 def is_protected(kwargs: Mapping[str, Any]) -> bool:
     """Return whether the keyword arguments hold a signed or encrypted call."""
     return SIGNED in kwargs or ENCRYPTED in kwargs
 
 
-def protect_message(
-    task: str, call: TaskCall, options: Mapping[str, Any], *, encrypt: bool
-) -> dict[str, Any]:
-    """Sign and encrypt a task call, as configured, and return the arguments for `apply_async`.
+def sign(task: str, message: relays.Fields, *, queue: object) -> dict[str, Any]:
+    """Return the `args` and `kwargs` that carry a message's call in a signed envelope.
 
-    The task id, the reply address and the callbacks in `options` are signed too.
+    The task id, the reply address, the time window and the callbacks are signed too. A message that
+    is signed already, for example for a peer, stays as it is.
     """
-    options = {**options, "task_id": options.get("task_id") or uuid()}
+    if SIGNED in message["kwargs"] or "sealed" in message["kwargs"]:
+        return {}
+    call = decrypt_arguments(task, message["args"], message["kwargs"])
+    eta_ms = _time_ms(message.get("eta"))
     request = {
-        "id": options["task_id"],
+        "id": message["id"],
         "origin": socket.gethostname(),
-        "reply_to": options.get("reply_to") or current_app.thread_oid,
-        "callbacks": maybe_list(options.get("link")),
-        "errbacks": maybe_list(options.get("link_error")),
-        "chain": options.get("chain"),
-        "chord": options.get("chord"),
+        "reply_to": message.get("reply_to"),
+        "eta_ms": eta_ms,
+        "expires_ms": _time_ms(message.get("expires")),
+        **{name: message.get(name) for name in relays.FOLLOW_UPS},
     }
-    content = _encode(task, call, request, encrypt=encrypt)
-    is_clear = encryption.key_id_of(content) is None
-    if (signing := conf.current().signing) is None:
-        protected = {"args": (), "kwargs": {ENCRYPTED: content}}
-        return options | ({"args": call.args, "kwargs": call.kwargs} if is_clear else protected)
-    message = _sign(task, content, signing.keys, options)
-    if signing.accepts_unsigned and is_clear and len(message["text"]) <= _HEADER_CHARS_MAX:
-        headers = {**(options.get("headers") or {}), SIGNED_HEADER: message}
-        return options | {"args": call.args, "kwargs": call.kwargs, "headers": headers}
-    return options | {"args": (), "kwargs": {SIGNED: message}}
+    settings = conf.current()
+    node, _, role = str(getattr(queue, "name", queue)).rpartition(".")
+    # These two times bind only a project that lists this one as a caller.
+    issued_ms = max(clock.time_ms(), eta_ms or 0)
+    expires_ms = issued_ms + min(settings.envelope_ttl_ms, settings.op_id_ttl_ms)
+    envelope = Envelope(
+        task=task,
+        sender=settings.node,
+        receiver=node if node and role in ("call", "prepare", "finish") else settings.node,
+        nonce=secrets.token_hex(12),
+        issued_ms=issued_ms,
+        expires_ms=expires_ms,
+        arguments=_encode(task, call, request, encrypt=call.was_encrypted),
+    )
+    signed = signed_envelopes.seal(envelope, signing_keys.required_keys())
+    return {"args": (), "kwargs": {SIGNED: signed}}
 
 
-def protect_signature(task: str, call: TaskCall, options: Mapping[str, Any]) -> dict[str, Any]:
-    """Sign and encrypt a call, as configured, and return it as the `kwargs` of a Celery signature.
+def encrypt_arguments(task: str, call: TaskCall) -> TaskCall:
+    """Pack a call's arguments into one encrypted keyword argument, if ENCRYPTION is set."""
+    if encryption.current_key_id() is None or SIGNED in call.kwargs:
+        return call
+    return TaskCall(args=(), kwargs={ENCRYPTED: _encode(task, call, None, encrypt=True)})
 
-    Another process may send that Celery signature later, for example as a step of a chain.
+
+def decrypt_arguments(task: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskCall:
+    """Reverse `encrypt_arguments`, and include the arguments that were added afterwards.
+
+    A signed call is not unpacked, because the project would then sign it as its own.
     """
-    content = _encode(task, call, None, encrypt=True)
-    if (signing := conf.current().signing) is None:
-        return {ENCRYPTED: content}
-    return {SIGNED: _sign(task, content, signing.keys, options)}
-
-
-def read_own_signature(task: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskCall:
-    """Return the call that `protect_signature` packed into a Celery signature's `kwargs`.
-
-    Arguments that were added to the Celery signature afterwards are included.
-
-    Raises BadSignature if signing is on and the call is signed, but not with one of this project's
-    keys.
-    """
-    if SIGNED in kwargs and (signing := conf.current().signing) is not None:
-        signed_envelopes.sender_of(kwargs[SIGNED])
-        claimed = signed_envelopes.read_unverified(kwargs[SIGNED])
-        signed_envelopes.unseal(
-            kwargs[SIGNED],
-            signing.keys,
-            task=task,
-            receiver=claimed.receiver,
-            now_ms=claimed.issued_ms,
-        )
+    if SIGNED in kwargs:
+        return TaskCall(args=args, kwargs=kwargs)
     return read_unverified(task, args, kwargs)
 
 
@@ -166,33 +149,8 @@ def _encode(task: str, call: TaskCall, request: object, *, encrypt: bool) -> Any
     return encryption.encrypt_json(plain, f"task:{task}") if encrypt else plain
 
 
-def _sign(
-    task: str, content: Any, keys: signed_envelopes.Keys, options: Mapping[str, Any]
-) -> dict[str, str]:
-    settings, now_ms = conf.current(), clock.time_ms()
-    # A delayed call is valid from the time at which it is due.
-    due_ms = _time_ms(options.get("countdown") or options.get("eta"), now_ms)
-    issued_ms = now_ms if current_app.conf.task_always_eager else max(now_ms, due_ms or 0)
-    expires_ms = issued_ms + settings.envelope_ttl_ms
-    queue = options.get("queue")
-    node, _, role = str(getattr(queue, "name", queue)).rpartition(".")
-    envelope = Envelope(
-        task=task,
-        sender=settings.node,
-        receiver=node if node and role in ("call", "prepare", "finish") else settings.node,
-        nonce=secrets.token_hex(12),
-        issued_ms=issued_ms,
-        expires_ms=min(expires_ms, _time_ms(options.get("expires"), now_ms) or expires_ms),
-        arguments=content,
-    )
-    return signed_envelopes.seal(envelope, keys)
-
-
-def _time_ms(option: float | str | datetime | None, now_ms: int) -> int | None:
-    """Convert a Celery option that is seconds from now, or a time, to milliseconds since 1970."""
-    if option is None:
+def _time_ms(text: str | None) -> int | None:
+    """Convert a time in a Celery message to milliseconds since 1970."""
+    if not text:
         return None
-    if isinstance(option, str | datetime):
-        time = datetime.fromisoformat(option) if isinstance(option, str) else option
-        return int(clock.to_real(maybe_make_aware(time)).timestamp() * 1000)
-    return now_ms + int(option * 1000)
+    return int(clock.to_real(maybe_make_aware(datetime.fromisoformat(text))).timestamp() * 1000)

@@ -4,6 +4,7 @@ Each patch lasts as long as the patched object. Callers hold the logic. Every pr
 module, so it imports neither library before it needs them.
 """
 
+import inspect
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -86,6 +87,39 @@ def wrap_send_task(app: Any, wrapper: Callable[..., Any]) -> None:
         return wrapper(method.__get__(app) if is_function else method, *args, **kwargs)
 
     vars(app).setdefault("send_task", send_task)
+
+
+def wrap_publish(wrapper: Callable[..., Any]) -> None:
+    """Publish every app's routed tasks as `wrapper(app, send, producer, name, message, ...)`."""
+
+    def patch(module: Any) -> None:
+        create = module.AMQP._create_task_sender
+        module.AMQP._create_task_sender = lambda amqp: partial(wrapper, amqp.app, create(amqp))
+        for app in existing_apps():
+            if "amqp" in vars(app):
+                vars(app.amqp).pop("send_task_message", None)
+
+    python_patches.after_import("celery.app.amqp", patch)
+
+
+def wrap_failure_marks(wrapper: Callable[[Callable[[], Any], Any], Any]) -> None:
+    """Run a backend's `mark_as_failure()` and `mark_as_revoked()` as `wrapper(call, request)`."""
+
+    def wrap(original: Callable[..., Any]) -> Callable[..., Any]:
+        signature = inspect.signature(original)
+
+        @wraps(original)
+        def mark(*args: Any, **kwargs: Any) -> Any:
+            request = signature.bind(*args, **kwargs).arguments.get("request")
+            return wrapper(partial(original, *args, **kwargs), request)
+
+        return mark
+
+    def patch(module: Any) -> None:
+        module.Backend.mark_as_failure = wrap(module.Backend.mark_as_failure)
+        module.Backend.mark_as_revoked = wrap(module.Backend.mark_as_revoked)
+
+    python_patches.after_import("celery.backends.base", patch)
 
 
 @cache
@@ -171,26 +205,31 @@ def wrap_tracer(task: Any, wrapper: Callable[..., Any]) -> None:
 
 def wrap_every_tracer(wrapper: Callable[..., Any]) -> None:
     """Run every task of a worker, with its signals, as `wrapper(task, tracer, *args)`."""
-    slot = _TracerSlot(wrapper)
+    _tracer_slot.wrappers.append(wrapper)
     python_patches.after_import(
-        "celery.app.task", lambda module: setattr(module.Task, "__trace__", slot)
+        "celery.app.task", lambda module: setattr(module.Task, "__trace__", _tracer_slot)
     )
 
 
 class _TracerSlot:
     """Wraps each tracer that Celery assigns, which it does at every reconnect and fork."""
 
-    def __init__(self, wrapper: Callable[..., Any]) -> None:
-        self._wrapper = wrapper
+    def __init__(self) -> None:
+        self.wrappers: list[Callable[..., Any]] = []
 
     def __get__(self, task: Any, _class: object = None) -> Any:
         return None if task is None else vars(task).get("__trace__")
 
     def __set__(self, task: Any, tracer: Any) -> None:
-        vars(task)["__trace__"] = tracer and partial(self._wrapper, task, tracer)
+        for wrapper in self.wrappers if tracer else ():
+            tracer = partial(wrapper, task, tracer)
+        vars(task)["__trace__"] = tracer
 
     def __delete__(self, task: Any) -> None:
         vars(task).pop("__trace__", None)
+
+
+_tracer_slot: Final = _TracerSlot()
 
 
 def wrap_own_strategies(consumer: Any, wrapper: Callable[..., Any]) -> None:

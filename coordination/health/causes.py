@@ -50,6 +50,8 @@ class Cause(StrEnum):
     """The problem's subject is the database's alias in `DATABASES`."""
     KEY_MISSING = "key_missing"
     """The problem's subject is `encryption` or `signing`, and the key's id if that is known."""
+    CALLS_REJECTED = "calls_rejected"
+    """Workers have rejected messages for Concord's Celery tasks. The subject is their node."""
     ALL_PROCESSES_MISSING = "all_processes_missing"
     PREPARE_WORKER_MISSING = "prepare_worker_missing"
     FINISH_WORKER_MISSING = "finish_worker_missing"

@@ -41,6 +41,7 @@ from coordination.health.probes.inspections import DEADLINE_MS, ServerCheck
 from coordination.health.probes.key_inspection import KeyInspection
 from coordination.health.probes.layout_inspection import LayoutInspection
 from coordination.health.probes.module_inspection import ModuleInspection
+from coordination.health.probes.rejection_inspection import RejectionInspection
 from coordination.health.probes.schedule_inspection import ScheduleInspection
 from coordination.health.probes.shared_commit_inspection import SharedCommitInspection
 from coordination.health.probes.stall_inspection import StallInspection
@@ -84,6 +85,8 @@ def configured_checks() -> list[ServerCheck]:
         checks.append(
             ServerCheck(server, broker.ping, broker.close, inspection, connect=broker.connect)
         )
+    if application.has_broker() or application.project_has_app():
+        checks.append(ServerCheck(None, inspection=RejectionInspection()))
     if not conf.is_silenced(KEY_CHECK_ID):
         checks.append(ServerCheck(None, inspection=KeyInspection()))
     if not sends_heartbeats():

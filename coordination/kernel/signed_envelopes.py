@@ -13,7 +13,7 @@ have an expiry time.
 import hashlib
 import hmac
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -95,14 +95,21 @@ def sender_of(message: object) -> str:
 
 
 def unseal(
-    message: Mapping[str, str], keys: Keys, *, task: str, receiver: str, now_ms: int
+    message: Mapping[str, str],
+    keys: Keys,
+    *,
+    task: str,
+    receiver: str,
+    other_receivers: Collection[str] = (),
+    now_ms: int | None,
 ) -> Envelope:
     """Verify a signed message with its sender's `keys`, and return the envelope that it contains.
 
     Args:
         task: the task that is actually running, whatever the message's header says.
         receiver: this node's name.
-        now_ms: the current time since the epoch.
+        other_receivers: further nodes whose messages this process serves.
+        now_ms: the current time since the epoch, or None if the message does not expire.
 
     Raises:
         BadSignature: no key signed the message, it is malformed or for another task or node, it
@@ -118,6 +125,8 @@ def unseal(
             "that the sender and this project are configured with the same signing key."
         )
     envelope = read_unverified(message)
+    if envelope.receiver in other_receivers:
+        receiver = envelope.receiver
     if problem := _find_problem(envelope, task=task, receiver=receiver, now_ms=now_ms):
         raise BadSignature(f"message {short_repr(envelope.nonce, 40)} from {sender!r} {problem}.")
     return envelope
@@ -158,12 +167,14 @@ def read_unverified(message: Mapping[str, str]) -> Envelope:
     )
 
 
-def _find_problem(envelope: Envelope, *, task: str, receiver: str, now_ms: int) -> str:
+def _find_problem(envelope: Envelope, *, task: str, receiver: str, now_ms: int | None) -> str:
     """Return why a correctly signed envelope must be rejected, or "" if it is valid."""
     if envelope.task != task:
         return f"is for task {envelope.task}, not for {task}"
     if envelope.receiver != receiver:
         return f"is for node {envelope.receiver!r}, not for {receiver!r}"
+    if now_ms is None:
+        return ""
     if now_ms > envelope.expires_ms:
         return f"expired {(now_ms - envelope.expires_ms) / 1000:.0f} s ago"
     if envelope.issued_ms > now_ms + SKEW_MS_MAX:

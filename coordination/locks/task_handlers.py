@@ -8,8 +8,7 @@ from typing import Any
 from coordination import conf, registry
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
-from coordination.celery_support import callers, signatures
-from coordination.celery_support.default_routes import TASK_PREFIX
+from coordination.celery_support import signatures
 from coordination.exceptions import InvalidArgument, NotOwner
 from coordination.kernel import durations, names
 from coordination.kernel.reprs import short_repr
@@ -120,27 +119,7 @@ def run_locked(
             "worker that is granted the lock runs the task directly, so they would have no effect. "
             "Remove the options."
         )
-    _require_no_signature_needed(signature)
     return _enqueue(id_, resource, lock_options, ContinuationForm.RUN, signature, on_timeout)
-
-
-def _require_no_signature_needed(signature: object) -> None:
-    """Raise InvalidArgument if the Celery `signature` names a task that needs a signed message.
-
-    Concord's own tasks need one if COORDINATION["SIGNING"] rejects unsigned calls. `run_locked`
-    calls its task directly, without a message, so such a task would refuse to run.
-    """
-    signing = conf.current().signing
-    task = signature.get("task") if isinstance(signature, dict) else None
-    if signing is None or signing.accepts_unsigned or not isinstance(task, str):
-        return
-    if task.startswith(TASK_PREFIX):
-        callers.require_callback(task)
-        raise InvalidArgument(
-            f"run_locked cannot run Concord's task {short_repr(task, 100)}, because it calls the "
-            "task directly and COORDINATION['SIGNING'] rejects unsigned calls. Pass run_locked a "
-            "task of your own, and call Concord's task from there."
-        )
 
 
 def release(

@@ -7,6 +7,7 @@ from typing import Any
 
 from celery.signals import task_postrun, task_prerun
 
+from coordination.celery_support import celery_hooks  # noqa: F401
 from coordination.runtime.attempt_identity import AttemptIdentity, enter_attempt, exit_attempt
 from coordination.workers import celery_heartbeat, celery_worker, connection_reuse  # noqa: F401
 

@@ -8,12 +8,15 @@ import hmac
 from django.utils.encoding import force_bytes
 
 from coordination import conf
+from coordination.celery_support.signing_keys import own_keys
 
 
 def current_keys() -> dict[str, str]:
     """Return the fingerprints of the keys that this process writes with, by purpose."""
-    encryption, signing = conf.current().encryption, conf.current().signing
-    keys = {"signing": _fingerprint(*next(iter(signing.keys.items()))) if signing else ""}
+    encryption = conf.current().encryption
+    keys = {}
+    if signing := own_keys():
+        keys["signing"] = _fingerprint(*next(iter(signing.items())))
     if (key_id := encryption.current_key) is not None:
         keys["encryption"] = _fingerprint(key_id, encryption.keys[key_id])
     return keys
@@ -21,12 +24,12 @@ def current_keys() -> dict[str, str]:
 
 def known_keys() -> dict[str, list[str]]:
     """Return the fingerprints that this process accepts, for each purpose that it checks."""
-    encryption, signing = conf.current().encryption, conf.current().signing
-    keys = {"encryption": [_fingerprint(*each) for each in encryption.keys.items()]}
-    if signing is not None:
-        unsigned = [""] if signing.accepts_unsigned else []
-        keys["signing"] = [_fingerprint(*each) for each in signing.keys.items()] + unsigned
-    return keys
+    settings = conf.current()
+    unsigned = [""] if settings.signing.accepts_unsigned else []
+    return {
+        "encryption": [_fingerprint(*each) for each in settings.encryption.keys.items()],
+        "signing": [_fingerprint(*each) for each in own_keys().items()] + unsigned,
+    }
 
 
 def _fingerprint(key_id: str, secret: str | bytes) -> str:

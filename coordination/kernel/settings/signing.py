@@ -13,19 +13,16 @@ FORCE_RELEASE_LOCK, RESOLVE_TRANSACTION = ACTIONS = ("force_release_lock", "reso
 """The operator actions that tasks offer, named like the permissions that users need for them."""
 
 
-def parse_signing(top: Mapping[str, object], root: str, *, own: str) -> SigningSettings | None:
-    """Parse COORDINATION["SIGNING"]. Return None if it is missing or empty.
-
-    `own` is this service's node name.
-    """
+def parse_signing(top: Mapping[str, object], root: str, *, own: str) -> SigningSettings:
+    """Parse COORDINATION["SIGNING"]. `own` is this service's node name."""
     where, raw = f"{root}['SIGNING']", validators.optional(top, "SIGNING", None)
-    if raw is None or not (options := _table(raw, where, SIGNING_KEYS)):
-        return None
+    options = {} if raw is None else _table(raw, where, SIGNING_KEYS)
+    keys = options.get("KEYS")
     typed = validators.optional(options, "UNSIGNED", "reject")
     mode = validators.choice("mode", typed, ("reject", "log"), f"{where}['UNSIGNED']")
     callers = validators.by_node(options.get("CALLERS"), f"{where}['CALLERS']", own=own)
     return SigningSettings(
-        keys=validators.keys(options.get("KEYS"), f"{where}['KEYS']"),
+        keys=MappingProxyType({}) if keys is None else validators.keys(keys, f"{where}['KEYS']"),
         callers=MappingProxyType(
             {name: _caller(raw, f"{where}['CALLERS'][{name!r}]") for name, raw in callers.items()}
         ),
@@ -65,15 +62,6 @@ def _patterns(options: Mapping[str, object], key: str, example: str, where: str)
 
 def check_signing(settings: Settings, root: str) -> None:
     """Raise SettingsError if SIGNING contradicts another setting."""
-    if settings.signing is None:
-        return
-    if settings.envelope_ttl_ms > settings.op_id_ttl_ms:
-        raise SettingsError(
-            f"{root}['ENVELOPE_TTL'] ({settings.envelope_ttl_ms / 1000:g} s) is longer than "
-            f"'OP_ID_TTL' ({settings.op_id_ttl_ms / 1000:g} s), so a signed task would stay valid "
-            "after its op id (idempotency key) has expired, and could be applied twice. Lower "
-            "ENVELOPE_TTL or raise OP_ID_TTL."
-        )
     own = f"{root}['SIGNING']['KEYS']"
     owner_by_secret = dict.fromkeys(settings.signing.keys.values(), own)
     for name, caller in settings.signing.callers.items():

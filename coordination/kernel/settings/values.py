@@ -107,6 +107,8 @@ class QueueSettings:
 
     visibility_ms: int = 30_000
     max_attempts: int = 5
+    is_max_attempts_set: bool = False
+    """Whether the project has written MAX_ATTEMPTS, which asks for the retries of tasks."""
     backoff_ms: int = 1_000
     """The delay before a failed message is delivered again. It doubles with each failure."""
     backoff_max_ms: int = 600_000
@@ -228,7 +230,7 @@ class SigningSettings:
     """The values of COORDINATION["SIGNING"]."""
 
     keys: Mapping[str, str] = field(repr=False)
-    """The project's own secrets, by key id. The first is used for signing."""
+    """The project's own secrets, by key id. The first signs. If empty, SECRET_KEY is used."""
     callers: Mapping[str, TaskCaller]
     accepts_unsigned: bool
     """Whether a worker logs and runs an unsigned message, instead of rejecting it."""
@@ -272,7 +274,7 @@ class Settings:
     Each node's first secret is used for signing.
     """
     envelope_ttl_ms: int
-    """How long a signed message is valid."""
+    """How long a signed message to another project is valid."""
     http_participants: tuple[tuple[str, HttpService], ...]
     """Pairs of a participant name pattern and the HTTP service that runs those participants.
 
@@ -287,8 +289,7 @@ class Settings:
     Concord's records.
     """
     alerts: AlertSettings
-    signing: SigningSettings | None
-    """None if Celery tasks are neither signed nor verified."""
+    signing: SigningSettings
     encryption: EncryptionSettings
     redact: re.Pattern[str] | None
     """Values under keys that match this pattern are masked for display. None masks nothing."""
@@ -310,7 +311,7 @@ class Settings:
     @property
     def has_callers(self) -> bool:
         """Whether SIGNING names a service that may call Concord's Celery tasks."""
-        return bool(self.signing and self.signing.callers)
+        return bool(self.signing.callers)
 
     def node_of_participant(self, name: str) -> str | None:
         """Return the service (node) whose Celery workers run the transaction participant `name`.

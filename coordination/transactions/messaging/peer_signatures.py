@@ -4,18 +4,16 @@
 database, so its messages only name the rows to read.
 """
 
-import logging
 import secrets
 from collections.abc import Mapping
 from typing import Any
 
 from coordination import conf
+from coordination.celery_support import rejections
 from coordination.exceptions import BadSignature
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.signed_envelopes import Envelope, seal, sender_of, unseal
 from coordination.runtime import clock
-
-logger = logging.getLogger(__name__)
 
 NONCE_BYTES = 12
 
@@ -44,7 +42,7 @@ def sign_message(task: str, node: str, arguments: Mapping[str, Any]) -> dict[str
 def verify_message(task: str, message: object) -> Envelope:
     """Verify a peer's message for `task` and return its envelope.
 
-    Logs and raises BadSignature if the message is not valid.
+    Reports and raises BadSignature if the message is not valid.
     """
     settings = conf.current()
     try:
@@ -62,5 +60,5 @@ def verify_message(task: str, message: object) -> Envelope:
             now_ms=clock.time_ms(),
         )
     except BadSignature as error:
-        logger.error("Rejected a peer message for %s: %s", task, error)  # noqa: TRY400 - not a bug
+        rejections.report(task, error)
         raise

@@ -6,7 +6,10 @@ from typing import Any
 
 from celery import current_app
 
+from orders.signing import sign
+
 TIMEOUT_S = 30
+SEND_TTL_S = 3_600
 
 
 class WarehouseError(Exception):
@@ -15,12 +18,14 @@ class WarehouseError(Exception):
 
 def send(task: str, /, **arguments: Any) -> None:
     """Send a task without waiting for its response."""
-    current_app.send_task(f"coordination.{task}", kwargs=arguments, ignore_result=True)
+    current_app.send_task(
+        **sign(f"coordination.{task}", arguments, ttl=SEND_TTL_S), ignore_result=True
+    )
 
 
 def call(task: str, /, **arguments: Any) -> dict[str, Any]:
     """Send a task and return its response. This blocks, so do not use it inside a Celery task."""
-    result = current_app.send_task(f"coordination.{task}", kwargs=arguments, expires=TIMEOUT_S)
+    result = current_app.send_task(**sign(f"coordination.{task}", arguments, ttl=TIMEOUT_S))
     response: dict[str, Any] = result.get(timeout=TIMEOUT_S)
     result.forget()
     if not response["ok"]:

@@ -1,4 +1,4 @@
-"""Settings of the warehouse. It serves no pages, so it needs no URLs and no secret key."""
+"""Settings of the warehouse. It serves no pages, so it needs no URLs."""
 
 from urllib.parse import urlsplit
 
@@ -6,6 +6,9 @@ import environ
 
 env = environ.Env()
 REDIS_SERVER = urlsplit(env.str("REDIS_SERVER", default="redis://localhost:6379"))
+
+# Concord signs the warehouse's own Celery messages with a key derived from it.
+SECRET_KEY = env.str("WAREHOUSE_SECRET_KEY")
 
 INSTALLED_APPS = ["coordination", "stock", "billing"]
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
@@ -26,6 +29,18 @@ COORDINATION = {
     "DEFAULT": "redis",
     # These participants run in the workers that `concord run` starts.
     "PARTICIPANTS": [("stock.*", "warehouse"), ("billing.*", "warehouse")],
+    "SIGNING": {
+        "CALLERS": {
+            "shop": {
+                "KEYS": {"1": env.str("SHOP_SIGNING_KEY")},
+                "TASKS": ["coordination.*", "orders.tasks.record_outcome"],
+                "NAMES": [
+                    *("checkout", "billing.charge", "stock.reserve", "concord.*"),
+                    *("invoices", "sold:*", "shop:*"),
+                ],
+            },
+        },
+    },
     # The only task that a caller may name as the callback of a transaction.
     "CONTINUATIONS": ["orders.tasks.record_outcome"],
 }

@@ -396,7 +396,6 @@ def test_commands_and_tasks_are_recorded_and_obey_read_only(
             call_command("concord", *arguments, "--reason", REASON)
     lock_tasks.force_release.apply(kwargs={"name": NAME, "actor": "ada", "reason": REASON})
     cancel = sign("transaction.cancel", {"gid": gid, "reason": REASON}, "ops")
-    # The imported proxy would sign the call again, with the project's own key.
     task = current_app.tasks[transaction_tasks.cancel.name]
     task.apply(kwargs=cancel["kwargs"], task_id=cancel["task_id"])
 

@@ -276,10 +276,10 @@ def test_values_under_a_missing_key(
     ("worker", "sender", "subject"),
     [
         ({"SIGNING": keys(a="a", b="b")}, {"SIGNING": keys(b="b", a="a")}, None),
-        ({}, {"SIGNING": keys(a="a")}, None),
+        ({}, {"SIGNING": keys(a="a")}, "signing a"),
         ({"SIGNING": keys(a="a")}, {"SIGNING": keys(b="b", a="a")}, "signing b"),
         ({"SIGNING": keys(a="a")}, {"SIGNING": keys(a="b")}, "signing a"),
-        ({"SIGNING": keys(a="a")}, {}, "signing"),
+        ({"SIGNING": keys(a="a")}, {}, None),
         ({}, {"ENCRYPTION": keys(a="a")}, "encryption a"),
     ],
 )

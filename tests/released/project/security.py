@@ -9,6 +9,7 @@ import json
 import uuid
 from datetime import UTC, datetime
 from decimal import Decimal
+from importlib.util import find_spec
 
 import kombu
 import pytest
@@ -184,6 +185,10 @@ class SignedCall(Scenario):
 
     def write(self):
         arguments = (self.target().name, CARD)
+        if self.variant != "encrypted" and find_spec("coordination.celery_support.relays"):
+            # Releases after 0.9 write neither form, and sign a link only when it is sent.
+            tasks.counter_add.apply_async(("linked",), link=tasks.publish.si(*arguments))
+            return
         if self.variant == "header":
             with without_encryption(SIGNING=settings.COORDINATION["SIGNING"] | {"UNSIGNED": "log"}):
                 envelope = message_of(tasks.publish.delay(*arguments))[0]["concord_signed"]

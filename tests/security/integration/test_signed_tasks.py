@@ -4,16 +4,23 @@ import logging
 import sys
 import uuid
 from collections import deque
+from copy import deepcopy
 from decimal import Decimal
 
 import pytest
 from celery import chain, current_app, group, signature
+from celery.app.trace import build_tracer
+from celery.exceptions import Ignore
+from django.core.exceptions import ImproperlyConfigured
 
 from coordination import counter, queue, tasks
 from coordination.audit.tables import AuditEntry
-from coordination.celery_support import refusals, routing, signatures
-from coordination.checks.signing import check_envelope_ttl, check_signing_on_deploy
-from coordination.exceptions import BadSignature, InvalidArgument
+from coordination.celery_support import refusals, replays, routing, signatures
+from coordination.celery_support.tables import HandledCall, RejectedCall
+from coordination.checks.signing import check_signing_key, check_signing_on_deploy
+from coordination.exceptions import InvalidArgument
+from coordination.health.probes.rejection_inspection import RejectionInspection
+from coordination.locks.stores.tables import LockAnswer
 from coordination.runtime import clock
 from coordination.transactions.core.types import Phase
 from coordination.transactions.execution import worker
@@ -60,19 +67,38 @@ def call(task, caller="billing", **arguments):
     return deliver(sign(task, arguments, caller)).get()
 
 
-def deliver_sent(queue="bank.call"):
-    """Run the only message that waits in the broker's queue."""
+def receive(task, /, args=(), kwargs=None, **request):
+    """Run a message through the hooks and the tracer of a worker, and return the response."""
+    task = current_app.tasks[task]
+    task.__trace__ = build_tracer(task.name, task, app=task.app, eager=True)  # stores no result
+    request = {"id": str(uuid.uuid4()), "delivery_info": {}, **request}
+    return task.__trace__(request["id"], args, kwargs or {}, request).retval
+
+
+def take_sent(queue="bank.call"):
+    """Remove the only message that waits in the broker's queue, and return it."""
     (sent,) = broker.messages(queue)
     broker.clear()
-    task = current_app.tasks[sent.task]
-    return task.apply(sent.args, sent.kwargs, task_id=sent.id, headers=sent.headers).get()
+    return sent
+
+
+def deliver_sent(sent=None):
+    sent = sent or take_sent()
+    args, kwargs, follow_ups = deepcopy(sent.body)
+    return receive(sent.task, args, kwargs, **sent.headers | follow_ups)
+
+
+def skip_hours(monkeypatch, hours):
+    now_ms = clock.time_ms
+    monkeypatch.setattr(clock, "time_ms", lambda: now_ms() + hours * 3_600_000)
 
 
 @pytest.mark.parametrize("task", ALL_TASKS)
-def test_every_task_rejects_an_unsigned_message_and_drops_its_callbacks(task, caplog):
+def test_every_task_rejects_an_unsigned_message_and_drops_its_callbacks(configure, task, caplog):
+    configure(SIGNING=None)
     callback = signature("billing.loot", queue="loot")
 
-    response = current_app.tasks[task].apply(("billing:x",), link=callback).get()
+    response = receive(task, ("billing:x",), callbacks=[callback], is_eager=True)
 
     assert response == "refused" or response["code"] == "bad_signature"
     assert f"Rejected a message for {task}" in caplog.text
@@ -109,7 +135,7 @@ def test_task_id_and_callbacks_come_from_the_signature(name):
 
 
 @commits
-@pytest.mark.parametrize("mailbox", ["redis", None], ids=["redis", "lock store"])
+@pytest.mark.parametrize("mailbox", ["redis", None], ids=["redis", "database"])
 def test_replay_of_a_refused_call_does_not_succeed_later(configure, mailbox, name):
     configure(TRANSACTIONS={"MAILBOX": mailbox}, DEFAULT=mailbox or "database")
     options = sign("lock.acquire", {"name": name})
@@ -123,7 +149,7 @@ def test_replay_of_a_refused_call_does_not_succeed_later(configure, mailbox, nam
 
 
 @commits
-@pytest.mark.parametrize("mailbox", ["redis", None], ids=["redis", "lock store"])
+@pytest.mark.parametrize("mailbox", ["redis", None], ids=["redis", "database"])
 def test_message_runs_again_if_its_worker_died(configure, mailbox, name, monkeypatch):
     configure(TRANSACTIONS={"MAILBOX": mailbox}, DEFAULT=mailbox or "database")
     options = sign("counter.add", {"name": name})
@@ -152,6 +178,7 @@ def begin(*branches, **more):
         ("queue.reserve", {"name": "payroll"}),
         ("lock.acquire", {"name": "billing:x", "then": {"task": "payroll.pay"}}),
         ("lock.run_locked", {"name": "billing:x", "signature": {"task": "coordination.lock.info"}}),
+        begin(DEPOSIT, then={"task": "coordination.lock.info"}),
         begin(DEPOSIT, name="payroll"),
         begin(DEPOSIT, {"participant": "bank.b.deposit"}),
         begin(DEPOSIT, then={"task": "payroll.pay"}),
@@ -199,15 +226,33 @@ def test_force_release_with_a_missing_argument_is_recorded_as_refused(caller, na
 
 
 @commits
-def test_run_locked_refuses_a_task_that_would_need_a_signature(configure, name):
-    arguments = {"name": name, "signature": {"task": "coordination.counter.add", "args": [name]}}
+def test_run_locked_runs_a_call_of_the_api_for_the_project(configure, name):
+    configure(SIGNING=None)
+    tasks.run_locked.delay(name, {"task": "coordination.counter.add", "args": [name]})
 
-    assert "task of your own" in call("lock.run_locked", "bank", **arguments)["message"]
-
-    assert not broker.messages("bank.call")
-    configure(SIGNING=LOG_MODE)
-    assert call("lock.run_locked", "bank", **arguments)["ok"]
+    assert deliver_sent()["ok"]
     assert (deliver_sent(), counter(name).get()) == ("done", 1)
+
+
+def test_caller_cannot_reach_the_api_through_a_callback(configure, name):
+    billing = SIGNING["CALLERS"]["billing"] | {"TASKS": ["*"]}
+    configure(SIGNING={"CALLERS": {"billing": billing}})
+    starmap = {"task": "celery.starmap", "kwargs": {"task": "coordination.queue.reserve", "it": []}}
+    loot = dict(tasks.counter_add.si("payroll"))
+    options = sign("counter.get", {"name": name}, callbacks=[loot])
+
+    assert call("lock.acquire", name=name, then=starmap)["code"] == "not_permitted"
+    assert receive(options["name"], kwargs=options["kwargs"], id=options["task_id"])["ok"]
+    assert deliver_sent()["code"] == "bad_signature"
+
+
+@commits
+def test_project_names_the_actor_of_its_own_action(configure, name):
+    configure(SIGNING=None)
+    tasks.force_release.delay(name, actor="ada", reason="stuck since noon")
+
+    assert deliver_sent()["ok"]
+    assert {entry.actor for entry in AuditEntry.objects.filter(name=name)} == {"ada"}
 
 
 @commits
@@ -244,7 +289,7 @@ def test_replayed_prepare_messages_do_not_use_up_the_attempts(monkeypatch):
             delivery = {"redelivered": redelivered}
             task.push_request(id=sent.id, headers=sent.headers, delivery_info=delivery)
             try:
-                task.run(*sent.args, **sent.kwargs)
+                task.run(**sent.body[1])
             finally:
                 task.pop_request()
         return Branch.objects.get(transaction=gid).attempts
@@ -269,49 +314,144 @@ def test_key_rotation_accepts_messages_in_flight(configure, name):
     assert deliver_sent()["code"] == "bad_signature"
 
 
-def test_log_mode_runs_an_unsigned_message_and_logs_it(configure, name, caplog):
-    configure(SIGNING=LOG_MODE)
-    current_app.send_task("coordination.counter.add", (name,))
+def test_waiting_call_survives_a_rotation_and_new_keys(configure, settings, name):
+    configure(SIGNING=None)
+    former = settings.SECRET_KEY
+    tasks.counter_add.delay(name)
+    sent = take_sent()
+    settings.SECRET_KEY = "rotated"
 
-    assert deliver_sent()["value"] == 1
+    assert "SECRET_KEY_FALLBACKS" in deliver_sent(sent)["message"]
+    settings.SECRET_KEY_FALLBACKS = [former]
+    configure(SIGNING={"KEYS": {"k1": OWN}})
+    assert deliver_sent(sent)["value"] == 1
+
+
+@commits
+@pytest.mark.parametrize("mailbox", ["redis", None], ids=["redis", "database"])
+def test_own_call_waits_for_a_year_and_then_runs_once(configure, mailbox, name, monkeypatch):
+    configure(SIGNING=None, TRANSACTIONS={"MAILBOX": mailbox}, DEFAULT=mailbox or "database")
+    tasks.publish.delay(name, 1)
+    tasks.counter_get.delay(name)
+    publish, get = broker.messages("bank.call")
+    skip_hours(monkeypatch, 365 * 24)
+
+    assert deliver_sent(publish)["ok"]
+    assert deliver_sent(get)["ok"]
+    assert deliver_sent(get).type is Ignore
+    assert not LockAnswer.objects.exists()
+
+
+def test_expired_records_are_deleted_in_passing(configure, name, monkeypatch):
+    configure(TRANSACTIONS={"MAILBOX": None}, DEFAULT="database")
+    monkeypatch.setattr(replays, "PRUNE_EVERY", 1)
+    HandledCall.objects.create(id="old", expires_ms=clock.time_ms() - 1)
+
+    assert [call("counter.get", name=name)["ok"] for _ in range(2)] == [True, True]
+
+    assert HandledCall.objects.exclude(id="old").count() == HandledCall.objects.count() == 2
+
+
+def test_own_call_runs_while_its_record_cannot_be_read(configure, settings, name):
+    dead = {"BACKEND": "redis", "LOCATION": "redis://127.0.0.1:1/0"}
+    stores = {"database": {"BACKEND": "database"}, "dead": dead}
+    configure(STORES=stores, DEFAULT="database", ROUTES=[], TRANSACTIONS={"MAILBOX": "dead"})
+    tasks.counter_get.delay(name)
+
+    assert deliver_sent()["ok"]
+    assert call("counter.get", name=name)["code"] == "store_unavailable"
+
+
+def test_copy_of_a_message_repeats_no_call_inside_it(name):
+    current_app.send_task("celery.accumulate", [1], link=tasks.counter_add.si(name), queue="q")
+    carrier = take_sent("q")
+
+    for _ in range(2):
+        deliver_sent(carrier)
+        assert deliver_sent()["value"] == 1
+
+
+@pytest.mark.parametrize("changed", ["argument", "call"])
+def test_changed_message_gets_no_call_signed(changed, name):
+    link = tasks.counter_add.s(1)
+    current_app.send_task("celery.accumulate", [name], {"index": 0}, link=link, queue="q")
+    carrier = take_sent("q")
+    if changed == "argument":
+        carrier.body[0][0] = "payroll"
+    else:
+        carrier.body[2]["callbacks"][0]["args"] = [500]
+
+    deliver_sent(carrier)
+
+    assert deliver_sent()["code"] == "bad_signature"
+
+
+def test_log_mode_runs_an_unsigned_message_and_logs_it(configure, name, caplog):
+    configure(SIGNING={"UNSIGNED": "log"})
+
+    assert receive("coordination.counter.add", (name,))["value"] == 1
     assert "Accepted a message for coordination.counter.add" in caplog.text
 
 
-@pytest.mark.parametrize("worker", [None, LOG_MODE, SIGNING], ids=["off", "log", "reject"])
-@pytest.mark.parametrize("sender", [LOG_MODE, SIGNING], ids=["log", "reject"])
-def test_worker_in_any_mode_runs_a_signed_call(configure, sender, worker, name, caplog):
-    configure(SIGNING=sender)
-    tasks.counter_add.delay(name, amount=2)
-    assert dispatch.send(Phase.FINISH, {GID: [1]}, node="bank")
-    (finish,) = broker.messages("bank.finish")
-    if sender is LOG_MODE:  # an earlier release reads only the plain arguments
-        assert broker.messages("bank.call")[0].kwargs == {"amount": 2}
-        assert finish.kwargs == {"gid": GID, "seqs": [1]}
-    configure(SIGNING=worker)
+def test_log_mode_runs_the_call_of_a_project_with_another_secret_key(configure, settings, name):
+    configure(SIGNING={"UNSIGNED": "log"})
+    tasks.counter_add.delay(name)
+    settings.SECRET_KEY = "another"
 
-    assert deliver_sent()["value"] == 2
-    assert "Accepted a message" not in caplog.text
+    assert deliver_sent()["value"] == 1
 
 
-def skip_two_hours(monkeypatch):
-    now_ms = clock.time_ms
-    monkeypatch.setattr(clock, "time_ms", lambda: now_ms() + 7_200_000)
+def test_call_runs_only_on_a_node_that_serves_its_queue(name, monkeypatch):
+    queues = current_app.amqp.queues
+    tasks.counter_add.apply_async((name,), queue="fast.call")
+    sent = take_sent("fast.call")
+
+    monkeypatch.setattr(queues, "_consume_from", {"bank.call": queues["bank.call"]})
+    assert deliver_sent(sent)["code"] == "bad_signature"
+    monkeypatch.setattr(queues, "_consume_from", {"fast.call": queues["fast.call"]})
+    assert deliver_sent(sent)["value"] == 1
 
 
-def test_delayed_call_is_valid_from_when_it_is_due(name, monkeypatch):
-    tasks.counter_add.apply_async((name,), countdown=7200)
-    (sent,) = broker.messages("bank.call")
-    options = {"name": sent.task, "kwargs": sent.kwargs, "task_id": sent.id}
+@commits
+def test_node_with_another_secret_key_is_told_the_line_to_add(configure, settings):
+    configure(SIGNING=None)
+    assert dispatch.send(Phase.FINISH, {GID: [1]}, node="shop")
+    configure(NODE="shop")
+    settings.SECRET_KEY = "another"
+    assert deliver_sent(take_sent("shop.finish")) == "refused"
+    configure(NODE="bank")
 
-    assert deliver(options).get()["code"] == "bad_signature"
-    skip_two_hours(monkeypatch)
-    assert deliver(options).get()["value"] == 1
+    inspection = RejectionInspection()
+    inspection.run_if_due()
+
+    (problem,) = inspection.findings
+    assert (problem.subject, problem.status) == ("shop", "degraded")
+    assert "COORDINATION['SIGNING'] = {'KEYS':" in problem.params["error"]
 
 
-@pytest.mark.parametrize("signing", [SIGNING, None], ids=["signed", "unsigned"])
+def test_flood_of_rejected_calls_writes_one_row_once(name, django_assert_num_queries, caplog):
+    with django_assert_num_queries(2):
+        for number in range(50):
+            receive("coordination.counter.add", (name,), origin=f"host {number}")
+
+    assert RejectedCall.objects.count() == 1
+    assert caplog.text.count("Rejected a message") == 50
+
+
+def test_delayed_call_is_valid_from_when_it_is_due_until_it_expires(name, monkeypatch):
+    tasks.counter_add.apply_async((name,), countdown=7200, expires=9000)
+    sent = take_sent()
+
+    assert deliver_sent(sent)["code"] == "bad_signature"
+    skip_hours(monkeypatch, 2)
+    assert deliver_sent(sent)["value"] == 1
+    skip_hours(monkeypatch, 2)
+    assert deliver_sent(sent)["code"] == "bad_signature"
+
+
 @pytest.mark.parametrize("encryption", [ENCRYPTION, None], ids=["encrypted", "clear"])
-def test_imported_tasks_work_in_eager_mode(configure, signing, encryption, name, settings):
-    configure(SIGNING=signing, ENCRYPTION=encryption)
+def test_imported_tasks_work_in_eager_mode(configure, encryption, name, settings):
+    configure(SIGNING=None, ENCRYPTION=encryption)
     settings.CELERY_TASK_ALWAYS_EAGER = True
     add, body = tasks.counter_add, {"total": Decimal("1.50"), "id": uuid.uuid4()}
     reused = add.s(10)
@@ -321,6 +461,7 @@ def test_imported_tasks_work_in_eager_mode(configure, signing, encryption, name,
     assert add(name, op_id="direct")["value"] == 3
     assert chain(add.si(name), add.si(name)).delay().get()["value"] == 5
     assert [reused.delay(name).get()["value"] for _ in range(2)] == [15, 25]
+    assert signature("coordination.counter.get", [name]).delay().get()["value"] == 25
     assert tasks.publish.apply((name, body)).get()["ok"]
     assert tasks.reserve.delay(name).get()["messages"][0]["body"] == body
     with pytest.raises(InvalidArgument):
@@ -337,9 +478,8 @@ def test_each_step_of_a_stored_chain_counts_in_eager_mode(configure, name, setti
     assert counter(name).get() == 2
 
 
-@pytest.mark.parametrize(("signing", "encryption"), [(SIGNING, None), (None, ENCRYPTION)])
-def test_batches_that_cannot_be_protected_are_refused(configure, signing, encryption, name):
-    configure(SIGNING=signing, ENCRYPTION=encryption)
+def test_batches_that_cannot_be_encrypted_are_refused(configure, name):
+    configure(ENCRYPTION=ENCRYPTION)
     add = tasks.counter_add
 
     for method in (add.map, add.starmap, add.chunks):
@@ -348,21 +488,29 @@ def test_batches_that_cannot_be_protected_are_refused(configure, signing, encryp
     assert [each["value"] for each in group(add.si(name), add.si(name)).apply().get()] == [1, 2]
 
 
-def test_previous_result_cannot_join_a_signed_signature(name):
-    travelled = signature(dict(tasks.counter_add.s(1)))
+def test_previous_result_joins_an_encrypted_signature(configure, name):
+    configure(ENCRYPTION=ENCRYPTION)
+    link = tasks.counter_add.s(amount=31337)
+    current_app.send_task("celery.accumulate", [name], {"index": 0}, link=link, queue="q")
+    carrier = take_sent("q")
+    deliver_sent(carrier)
+    sent = take_sent()
 
-    assert "si()" in travelled.apply((name,)).get()["message"]
+    assert "amount" not in str(carrier) + str(sent)
+    assert deliver_sent(sent)["value"] == 31337
 
 
-def test_imported_task_does_not_sign_a_foreign_envelope(name):
-    with pytest.raises(BadSignature):
-        tasks.counter_add.delay(**sign("counter.add", {"name": name})["kwargs"])
+def test_imported_task_does_not_sign_a_foreign_envelope():
+    options = sign("counter.add", {"name": "payroll"})
+    tasks.counter_add.apply_async(kwargs=options["kwargs"], task_id=options["task_id"])
+
+    assert deliver_sent()["code"] == "not_permitted"
 
 
 def test_stored_callback_is_signed_when_it_is_sent(name, monkeypatch):
     payload = signatures.to_payload(tasks.counter_add.si(name), what="then")
 
-    skip_two_hours(monkeypatch)
+    skip_hours(monkeypatch, 5)
     routing.send_signature(payload, args=({"ok": True},), task_id="then")
 
     assert deliver_sent()["value"] == 1
@@ -374,7 +522,7 @@ def test_lock_continuation_is_signed(name):
 
     assert call("lock.acquire", name=name, then=then)["state"] == "granted"
 
-    assert "signed" in broker.messages("bank.call")[0].kwargs
+    assert "signed" in broker.messages("bank.call")[0].body[1]
     assert deliver_sent() == "sent"
 
 
@@ -390,7 +538,7 @@ def test_peers_message_needs_no_second_signature(configure):
     assert "is unknown" in response["message"]
 
 
-@pytest.mark.parametrize("signing", [SIGNING, LOG_MODE, None], ids=["reject", "log", "off"])
+@pytest.mark.parametrize("signing", [LOG_MODE, None], ids=["log", "default"])
 @pytest.mark.parametrize("encryption", [ENCRYPTION, None], ids=["encrypted", "clear"])
 def test_payloads_are_in_clear_text_only_without_encryption(
     configure, signing, encryption, name, caplog
@@ -413,7 +561,7 @@ def test_payloads_are_in_clear_text_only_without_encryption(
 
 
 @pytest.mark.parametrize(
-    ("signing", "ids"), [(None, ["concord.W200"]), (LOG_MODE, ["concord.W201"]), (SIGNING, [])]
+    ("signing", "ids"), [(None, []), (LOG_MODE, ["concord.W201"]), (SIGNING, [])]
 )
 def test_deployment_check_warns_unless_unsigned_tasks_are_rejected(configure, signing, ids):
     configure(SIGNING=signing)
@@ -421,19 +569,11 @@ def test_deployment_check_warns_unless_unsigned_tasks_are_rejected(configure, si
     assert [each.id for each in check_signing_on_deploy(None)] == ids
 
 
-@pytest.mark.parametrize(
-    ("changes", "options", "ids"),
-    [
-        ({}, {}, []),
-        ({"ENVELOPE_TTL": 3600}, {}, ["concord.W202"]),
-        ({"ENVELOPE_TTL": 3600}, {"visibility_timeout": 60}, []),
-        ({}, {"visibility_timeout": 43_200}, ["concord.W202"]),
-        ({"OP_ID_TTL": 3600}, {}, ["concord.W202"]),
-        ({"ENVELOPE_TTL": 3600, "SIGNING": None}, {}, []),
-    ],
-)
-def test_check_warns_if_a_redelivered_task_has_expired(configure, settings, changes, options, ids):
-    configure(**changes)
-    settings.CELERY_BROKER_TRANSPORT_OPTIONS = options
+def test_project_without_any_key_is_told_the_line_to_add(configure, settings, name):
+    configure(SIGNING=None)
+    assert check_signing_key(None) == []
+    settings.SECRET_KEY = ""
 
-    assert [each.id for each in check_envelope_ttl(None)] == ids
+    assert [each.id for each in check_signing_key(None)] == ["concord.E203"]
+    with pytest.raises(ImproperlyConfigured, match="SECRET_KEY is empty"):
+        tasks.counter_add.delay(name)

@@ -120,7 +120,7 @@ def with_caller(**changes):
 @pytest.mark.parametrize(
     ("setting", "words"),
     [
-        ({"SIGNING": {"UNSIGNED": "log"}}, "at least one key id"),
+        ({"SIGNING": {"KEYS": {}}}, "at least one key id"),
         ({"SIGNING": {"KEYS": {"k1": "short"}}}, "at least 32"),
         ({"SIGNING": SIGNING | {"UNSIGNED": "allow"}}, "UNSIGNED"),
         ({"SIGNING": OWN}, "must be a dict"),
@@ -131,7 +131,6 @@ def with_caller(**changes):
         (with_caller(KEYS={"k2": OWN}), "same secret"),
         ({"SIGNING": SIGNING, "PEERS": {"shop": {"k": OWN}}}, "same secret"),
         ({"SIGNING": SIGNING, "NODE": "billing"}, "this node itself"),
-        ({"SIGNING": SIGNING, "ENVELOPE_TTL": 90_000}, "OP_ID_TTL"),
     ],
 )
 def test_invalid_setting_is_explained(setting, words):

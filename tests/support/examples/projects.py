@@ -13,6 +13,7 @@ from tests.support.setups.launching import new_database
 
 ROOT = Path(__file__).resolve().parents[3]
 TIMEOUT_S = 120
+SECRETS = {"WAREHOUSE_SECRET_KEY": "only-for-tests", "SHOP_SIGNING_KEY": "shop" * 8}
 
 
 @contextmanager
@@ -32,7 +33,7 @@ class ExampleProject:
             for key, value in os.environ.items()
             if not key.startswith(("DJANGO_", "CELERY_", "PYTHONPATH"))
         }
-        self._options = {"cwd": ROOT / "examples" / name, "env": inherited | variables}
+        self._options = {"cwd": ROOT / "examples" / name, "env": inherited | SECRETS | variables}
 
     def manage(self, *arguments, statuses=(0,)):
         """Run a management command and return its output."""

@@ -7,9 +7,12 @@ from django.test import override_settings
 from shop.celery import app as concord_app
 
 import coordination.tasks  # noqa: F401  registers the tasks
+from tests.support.security.signed_calls import documented_sign
 
 os.environ["PEER_SECRET"] = "s" * 40
+os.environ["STOREFRONT_KEY"] = "k" * 40
 marked = []
+sign = documented_sign
 override_settings(CELERY_TASK_ALWAYS_EAGER=False).enable()
 worker = start_worker(concord_app, queues=["orders.call"], perform_ping_check=False)
 

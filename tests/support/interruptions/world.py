@@ -29,6 +29,7 @@ from tests.support.interruptions.rows.caches import cache_settings
 from tests.support.interruptions.rows.queues import task_settings
 from tests.support.interruptions.sqlite_statements import TIMEOUT_S, Statements
 from tests.support.transactions import ledger
+from tests.support.transactions.broker import arguments_of
 from tests.support.transactions.payments.provider import running_provider
 
 SQLITE = "interrupted"
@@ -91,7 +92,8 @@ class World:
         with suppress(*self.broker.channel_errors):  # the queue does not exist yet
             while message := channel.basic_get(queue, no_ack=True):
                 is_raw = self.store == "rabbitmq"
-                yield (channel.message_to_python(message) if is_raw else message).decode()[:2]
+                body = (channel.message_to_python(message) if is_raw else message).decode()
+                yield arguments_of(body)
 
     def delete_queues(self, name):
         """Delete a queue's quorum queues, of which RabbitMQ could not keep thousands."""

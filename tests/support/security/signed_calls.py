@@ -27,9 +27,10 @@ ENCRYPTION = {"KEYS": {"e1": "A" * 43}}
 _PAGE = parse_page((Path(__file__).resolve().parents[3] / "docs/security/signing.md").read_text())
 _documented = {}
 exec(next(each.source for each in _PAGE.blocks if "def sign(" in each.source), _documented)  # noqa: S102
+documented_sign = _documented["sign"]
 
 
 def sign(task, arguments, caller="billing", **changes):
     """Return the options of `send_task`, from the manual's function."""
     key = {"caller": caller, "node": "bank", "key_id": "k1", "secret": SECRETS.get(caller)}
-    return _documented["sign"](f"coordination.{task}", arguments, **key | changes)
+    return documented_sign(f"coordination.{task}", arguments, **key | changes)

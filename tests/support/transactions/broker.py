@@ -13,13 +13,15 @@ from django.conf import settings
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """One message of Celery's protocol 2."""
+    """One message of Celery's protocol 2. `args` and `kwargs` are those inside a signature."""
 
     task: str
     id: str
     args: list[Any]
     kwargs: dict[str, Any]
     headers: dict[str, Any]
+    body: list[Any]
+    """The arguments, keyword arguments and follow-up tasks, as they were sent."""
 
 
 @contextmanager
@@ -41,9 +43,17 @@ def clear() -> None:
         client.flushdb()
 
 
+def arguments_of(body: list[Any]) -> tuple[list[Any], dict[str, Any]]:
+    """Return the arguments of a message's call, from its signature unless that is encrypted."""
+    args, kwargs, _ = body
+    call = json.loads(kwargs["signed"]["text"])["arguments"] if "signed" in kwargs else {}
+    return call.get("args", args), call.get("kwargs", kwargs)
+
+
 def _message(envelope: dict[str, Any]) -> Message:
-    args, kwargs, _ = json.loads(base64.b64decode(envelope["body"]))
+    body = json.loads(base64.b64decode(envelope["body"]))
+    args, kwargs = arguments_of(body)
     headers = envelope["headers"]
     return Message(
-        task=headers["task"], id=headers["id"], args=args, kwargs=kwargs, headers=headers
+        task=headers["task"], id=headers["id"], args=args, kwargs=kwargs, headers=headers, body=body
     )

@@ -33,7 +33,9 @@ def concord(db: None) -> Iterator[Sandbox]:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the `participant_contract` marker."""
+    """Register the `participant_contract` marker, and isolate an app that is loaded already."""
+    if (isolation := sys.modules.get("coordination.connections.run_isolation")) is not None:
+        isolation.detect()
     config.addinivalue_line(
         "markers",
         "participant_contract: a test of the rules that every transaction participant must follow",

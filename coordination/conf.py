@@ -7,6 +7,7 @@ from django.conf import settings as django_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 
+from coordination.connections import run_isolation
 from coordination.kernel.settings.parser import (
     MissingSetting,
     SettingsError,
@@ -32,9 +33,11 @@ def current() -> Settings:
     Raises:
         ImproperlyConfigured: COORDINATION is invalid. The message names the key, value and rule.
     """
+    raw = getattr(django_settings, "COORDINATION", {})
+    run_isolation.detect()
     try:
         return parse_settings(
-            getattr(django_settings, "COORDINATION", {}),
+            raw,
             cache_server=_cache_server,
             databases=django_settings.DATABASES,
         )

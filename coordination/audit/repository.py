@@ -18,7 +18,7 @@ from coordination import conf
 from coordination.audit import chain
 from coordination.audit.actions import EntryStatus
 from coordination.audit.chain import Entry
-from coordination.connections import sqlstates
+from coordination.connections import database_bans, sqlstates
 from coordination.connections.database_errors import sqlstate_of
 from coordination.connections.postgresql.pool import PostgreSQLPool, Row, Value
 from coordination.exceptions import NotSupportedByStore, StoreUnavailable
@@ -182,10 +182,10 @@ def _run(sql: str, *params: Value, until: float | None = None) -> list[Row]:
             f"database, but it is {using!r}."
         )
     name = str(connections.settings[using]["NAME"])
-    if testmode.active() and name == testmode.development_names.get(using):
+    is_development = testmode.active() and name == testmode.development_names.get(using)
+    if is_development or database_bans.is_banned(using):
         raise NoAuditLog(
-            "The audit log is not available, because this test run has no test database for "
-            f"{using!r}."
+            f"The audit log is not available, because this test has no test database for {using!r}."
         )
     left_ms = _deadline_ms() if until is None else max(1, int((until - clock.monotonic()) * 1000))
     try:

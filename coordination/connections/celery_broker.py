@@ -7,19 +7,19 @@ publish after that. The connections of the project's Celery app are neither used
 
 import atexit
 import queue
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar, copy_context
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final, NamedTuple, cast
 
 from amqp.exceptions import ChannelError, MessageNacked
-from kombu import Producer, compression, serialization
+from kombu import Connection, Producer, compression, serialization
 
 from coordination import runtime
 from coordination.connections import celery_addresses
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
-from coordination.runtime import clock, deadlines
+from coordination.runtime import clock, deadlines, isolated_run
 
 TIMEOUT_S = 5.0
 """The longest time for one call, from connecting to the confirm."""
@@ -493,10 +493,33 @@ class Broker:
 
 
 _brokers: dict[tuple[str, ...], Broker] = {}
+_is_for_project: Final = ContextVar("concord_is_for_project", default=False)
+
+
+@contextmanager
+def sending_for_project(*, applies: bool) -> Iterator[None]:
+    """Mark the block's messages as the project's own, which a test run does not divert."""
+    token = _is_for_project.set(applies)
+    try:
+        yield
+    finally:
+        _is_for_project.reset(token)
+
+
+def in_memory() -> Any:
+    """Return a kombu connection to the broker that replaces the project's in a test run."""
+    return Connection("memory://")
+
+
+@cache
+def _broker_in_memory() -> Broker:
+    return Broker(in_memory())
 
 
 def broker_of(app: Any, *, reading: bool = False) -> Broker:
     """Return this process's pool for a Celery app's broker: for publishing, or for `reading`."""
+    if isolated_run.current is not None and not _is_for_project.get():
+        return _broker_in_memory()
     key = celery_addresses.settings_key(app, reading=reading)
     if key not in _brokers:
         template = app.connection_for_read() if reading else app.connection_for_write()

@@ -34,6 +34,7 @@ from coordination.consensus.core.types import (
     QuorumView,
     Register,
 )
+from coordination.consensus.stores.paxos import isolated_quorum
 from coordination.consensus.stores.paxos.broadcast import Broadcast, format_errors
 from coordination.consensus.stores.paxos.store import PaxosRegisters
 from coordination.consensus.stores.protocol import Acceptor
@@ -213,6 +214,7 @@ def acceptor_statuses(
 ) -> list[tuple[str, bool, str]]:
     """Return each acceptor's alias, whether it can vote, and a description of its status."""
     until = clock.monotonic() + deadline_ms / 1000
+    isolated_quorum.bootstrap_if_needed(registers.acceptors, until=until)
     infos: dict[str, AcceptorInfo | CoordinationError] = {
         response.alias: response.result
         for response in Broadcast(registers.acceptors, _read_info, until=until)

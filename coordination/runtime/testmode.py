@@ -1,4 +1,4 @@
-"""Detects a project's test run, so that tests do not use the development SQLite lock file."""
+"""Tells whether a project's tests run, also if they have opted out of `isolated_run`."""
 
 import atexit
 import os
@@ -9,6 +9,8 @@ import tempfile
 from pathlib import Path
 
 from django.db import connections
+
+from coordination.runtime import isolated_run
 
 development_names: dict[str, str] = {}
 """The NAME of each database at start-up, before a test runner switches to the test databases."""
@@ -35,7 +37,7 @@ def active() -> bool:
     # It stays true after the teardown: a lock that a test never released is still being renewed.
     if not _was_active and (utils := sys.modules.get("django.test.utils")) is not None:
         _was_active = hasattr(getattr(utils, "_TestState", None), "saved_data")
-    return _was_active
+    return _was_active or isolated_run.current is not None
 
 
 def join(directory: Path) -> None:
@@ -51,6 +53,10 @@ def private_directory() -> Path:
     """Return a temporary directory for this test process and its children."""
     if _parents_directory is not None:
         return _parents_directory
+    if (run := isolated_run.current) is not None:
+        directory = run.directory / run.prefix()
+        directory.mkdir(exist_ok=True)
+        return directory
     # The workers of `test --parallel` are forked too, but each has its own databases.
     worker = getattr(sys.modules.get("django.test.runner"), "_worker_id", 0)
     root = _root()

@@ -92,8 +92,7 @@ def isolated_databases() -> Iterator[None]:
     """
     stores = [store for store in conf.current().stores.values() if store.backend == DATABASE]
     for store in stores:
-        # Django raises its own error here if the test may not use this database. Concord's
-        # connections would otherwise reach the development database.
+        # Django raises its own error here, before the test, if it may not use this database.
         connections[store.using].ensure_connection()
     try:
         yield
@@ -146,20 +145,9 @@ def _is_configured(store: RedisStore) -> bool:
 
 
 def _delete_tree(store: ZooKeeperStore, top: str) -> None:
-    from coordination.connections.zookeeper.requests import Delete, GetChildren, Multi
+    from coordination.connections.zookeeper.namespace_cleanup import delete_tree
 
-    paths: list[str] = []
-    level = [top]
-    while level:
-        paths += level
-        replies = store.execute(*map(GetChildren, level), deadline_ms=DEADLINE_MS)
-        level = [
-            f"{parent}/{child}"
-            for parent, reply in zip(level, replies, strict=True)
-            if not isinstance(reply, Exception)  # a container node can vanish at any time
-            for child in reply[0]
-        ]
-    store.execute(*(Multi([Delete(path)]) for path in reversed(paths)), deadline_ms=DEADLINE_MS)
+    delete_tree(store, top)
 
 
 def _delete_queues(alias: str, test: Namespace) -> None:

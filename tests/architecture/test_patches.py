@@ -16,6 +16,7 @@ PACKAGES = ("concord_dashboard", "coordination", "dashboard")
 PATCH_MODULES = {
     "coordination/connections/celery_patches.py",
     "coordination/connections/django_db/patches.py",
+    "coordination/connections/isolation_patches.py",
     "coordination/connections/psycopg_patches.py",
     "coordination/connections/rabbitmq/amqp_patches.py",
     "coordination/connections/zookeeper/kazoo_patches.py",

@@ -42,6 +42,8 @@ def pytest_load_initial_conftests(
     os.environ.update(
         DEBUG="0", DEMO="1", HTTPS="0", SECRET_KEY="only-for-tests", STATIC_MANIFEST="0"
     )
+    # These tests share their stores with subprocesses, and read raw keys.
+    os.environ["CONCORD_ISOLATE_TESTS"] = "0"
     os.environ.pop("CONCORD_FAILPOINTS_DIR", None)
     os.environ.pop("DEMO_ATOMIC", None)
     if "TMPDIR" not in os.environ and _has_room(_MEMORY):

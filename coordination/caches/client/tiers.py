@@ -39,6 +39,7 @@ from coordination.caches.stores.redis.store import (
     pages,
     shard_of,
 )
+from coordination.connections import run_isolation
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import (
     CoordinationError,
@@ -88,6 +89,7 @@ class Tiers:
             "protocol": options.protocol,
             "objects": options.connection_objects,
         }
+        run_isolation.detect()  # a project may use a cache before Concord reads its settings
         store = RedisStore(f"cache {name}", location, options=limits)
         self.name = name
         self.location = location

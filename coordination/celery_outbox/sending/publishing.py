@@ -6,7 +6,7 @@ How a publish is recorded depends on what would become of a second copy: see `Se
 import logging
 import math
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Final
 
@@ -16,6 +16,7 @@ from coordination.celery_outbox.outgoing import OutgoingTask, publish_events
 from coordination.celery_outbox.sending import consumers, sent_marks
 from coordination.celery_outbox.sending.consumers import ByQueue
 from coordination.celery_outbox.sending.repository import SavedMessages
+from coordination.celery_support import sending
 from coordination.connections import celery_addresses, celery_broker, celery_routes
 from coordination.connections.celery_broker import BrokerReply
 from coordination.connections.database_errors import DATABASE_ERRORS
@@ -203,11 +204,21 @@ def cached_consumers(using: str, task: OutgoingTask) -> ByQueue | None:
     return consumers.cache.get(using, celery_addresses.of_app(task.app))
 
 
+def as_caller() -> AbstractContextManager[None]:
+    """Mark the block's messages as the project's own, unless Concord has called `delay()`."""
+    return celery_broker.sending_for_project(applies=not sending.is_confirming())
+
+
 def publish_as_caller(using: str, tasks: Sequence[OutgoingTask], *, is_committed: bool) -> None:
     """Publish those of the messages whose rows are committed. Never raises for an outage.
 
     `is_committed` says that all of them are.
     """
+    with as_caller():
+        _publish_committed(using, tasks, is_committed=is_committed)
+
+
+def _publish_committed(using: str, tasks: Sequence[OutgoingTask], *, is_committed: bool) -> None:
     global _paused_until  # noqa: PLW0603
     rows = SavedMessages(using)
     try:

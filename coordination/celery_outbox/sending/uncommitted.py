@@ -38,6 +38,10 @@ class CalledTask(OutgoingTask):
     is_from_receiver: bool = False
     """Whether a receiver of `task_cancelled` has made the call."""
 
+    def publish(self, *, row_in: str | None) -> None:
+        with publishing.as_caller():
+            super().publish(row_in=row_in)
+
 
 @dataclass(slots=True, eq=False)
 class UncommittedTask:

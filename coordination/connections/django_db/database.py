@@ -18,7 +18,7 @@ from django.db import InterfaceError, OperationalError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import runtime
-from coordination.connections import psycopg_patches
+from coordination.connections import database_bans, psycopg_patches
 from coordination.connections.django_db import (
     lazy_transaction,
     patches,
@@ -43,7 +43,7 @@ from coordination.connections.django_db.pipeline import wait as wait_for_batches
 from coordination.connections.django_db.polling import NO_TIME_LEFT
 from coordination.connections.statements import Params, Row, Statement, first_value
 from coordination.exceptions import NotSupportedByStore, StoreUnavailable
-from coordination.runtime import clock, deadlines
+from coordination.runtime import clock, deadlines, isolated_run
 
 __all__ = [
     "UNREACHABLE",
@@ -203,6 +203,8 @@ def _pipeline(connection: BaseDatabaseWrapper, deadline: float) -> Pipeline:
     if connection.vendor != "postgresql":
         raise _no_postgresql(connection)
     runtime.check_fork()
+    if isolated_run.current is not None:  # the project may have connected already
+        database_bans.check_django_connection(connection)
     raw = _open(connection, deadline)
     state = patches.state_of(connection)
     if state.member is not None:

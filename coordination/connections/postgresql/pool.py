@@ -13,7 +13,7 @@ from typing import Any
 from django.db import connections
 
 from coordination import runtime
-from coordination.connections import sqlstates
+from coordination.connections import database_bans, sqlstates
 from coordination.connections.bounded_pool import Loan, PoolExhausted
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db.errors import StatementError
@@ -32,7 +32,7 @@ from coordination.connections.postgresql.process_pool import (
 from coordination.connections.postgresql.session import DEADLINE_MS
 from coordination.connections.statements import Params, Row, bind, first_value
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
-from coordination.runtime import clock, deadlines
+from coordination.runtime import clock, deadlines, isolated_run
 from coordination.runtime.finalizers import quiet_at_exit
 from coordination.runtime.semaphore import SignalSafeSemaphore
 
@@ -100,6 +100,9 @@ class PostgreSQLPool:
             OutcomeUnknown: it was sent, but no reply arrived in time.
             StatementError: one of Concord's SQL functions raised its own error (SQLSTATE CL...).
         """
+        # A fixture's lease is renewed between tests too. Connecting rejects a real database.
+        if isolated_run.current is not None and not urgent:
+            database_bans.check_own_connection(self.alias)
         until = deadlines.cap(clock.monotonic() + deadline_ms / 1000)
         query, values = _encode(sql, params)
         lock_wait_ms = self._first_lock_wait_ms
@@ -134,7 +137,7 @@ class PostgreSQLPool:
         Return None, and send nothing, if sending would block. That is the case unless the pool has
         an idle connection on which the statement can run without being prepared first.
         """
-        if deadlines.is_over():
+        if deadlines.is_over() or database_bans.is_banned(self.alias):
             return None
         pool = pool_of(self.alias)
         loan: Loan[PostgreSQLConnection] = Loan()

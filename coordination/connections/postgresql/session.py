@@ -14,6 +14,7 @@ from django.db import connections
 from psycopg import pq
 
 from coordination.connections import psycopg_patches
+from coordination.connections.database_bans import DatabaseForbidden
 from coordination.connections.django_db import lost_sessions, patches
 from coordination.connections.django_db.async_connection_thread import outside_event_loop
 from coordination.connections.django_db.connecting import DeadlineDriver, Host, one_line
@@ -78,7 +79,7 @@ def open_session(alias: str, until: float, *, preferred: Sequence[Host] = ()) ->
                 limit = str(lost_sessions.lock_timeout_ms(DEADLINE_MS))
                 cursor.execute(CONFIGURE, {"pid": raw.pgconn.backend_pid, "lock_timeout": limit})
                 behind_pooler = cursor.fetchone()[0]
-        except ImproperlyConfigured:
+        except ImproperlyConfigured, DatabaseForbidden:
             raise
         # the project's code, such as a token request, may raise anything
         except Exception as error:

@@ -18,7 +18,7 @@ from amqp.serialization import dumps, loads
 
 from coordination.connections.rabbitmq.errors import RabbitMQLost, RabbitMQRefused
 from coordination.connections.rabbitmq.pending_calls import AmqpReply
-from coordination.runtime import clock
+from coordination.runtime import clock, isolated_run
 
 PERSISTENT = 2
 _FORMATS: Mapping[tuple[int, int], str | None] = {
@@ -146,6 +146,8 @@ class Channel:
         self._close_if_retired()
 
     def declare_exchange(self, name: str, kind: str, *, passive: bool = False) -> AmqpReply:
+        if isolated_run.current is not None:
+            isolated_run.current.note_declaration("exchange", self._prefix + name)
         durable = (passive, True, False, False, False)
         return self.request(
             spec.Exchange.Declare, "BssbbbbbF", 0, self._prefix + name, kind, *durable, {}
@@ -159,6 +161,8 @@ class Channel:
 
         The reply holds the queue's name, its number of ready messages and its number of consumers.
         """
+        if isolated_run.current is not None:
+            isolated_run.current.note_declaration("queue", self._prefix + queue)
         if exchange := arguments.get("x-dead-letter-exchange"):
             arguments = {**arguments, "x-dead-letter-exchange": self._prefix + exchange}
         durable = (False, True, False, False, False)

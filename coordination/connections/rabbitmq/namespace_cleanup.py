@@ -1,4 +1,4 @@
-"""Deletes the RabbitMQ queues and exchanges that one test created under its own namespace."""
+"""Deletes the RabbitMQ queues and exchanges that a test, or a test run, has created."""
 
 from collections.abc import Iterable
 

@@ -43,7 +43,9 @@ from coordination.connections.rabbitmq.errors import (
 )
 from coordination.connections.rabbitmq.pending_calls import AmqpReply, RabbitMQCall, Steps
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
-from coordination.runtime import clock, deadlines
+from coordination.kernel.settings.values import RABBITMQ
+from coordination.runtime import clock, deadlines, isolated_run
+from coordination.runtime.isolated_run import UsedServer
 
 __all__ = [
     "ACCESS_REFUSED",
@@ -105,7 +107,7 @@ class RabbitMQStore:
         """
         limits: Mapping[str, Any] = options or {}
         self.alias = alias
-        self._prefix = f"{limits['store_prefix']}." if "store_prefix" in limits else ""
+        self._settings = UsedServer(RABBITMQ, alias, location, limits)
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
         try:
             self._address = address_of(location)
@@ -119,6 +121,14 @@ class RabbitMQStore:
         )
         _stores.add(self)
         runtime.register(reset=self._reset_after_fork, pause=self.close)
+
+    @property
+    def prefix(self) -> str:
+        """What precedes the name of each queue and exchange: PREFIX, and a test run's prefix."""
+        options, of_run = self._settings.options, isolated_run.prefix_on(self._settings)
+        of_store = f"{options['store_prefix']}." if "store_prefix" in options else ""
+        # An account's permissions may allow only the names that begin with "concord.".
+        return f"{of_store}concord.{of_run}." if of_run else of_store
 
     def _reset(self) -> None:
         self._mutex = runtime.mutex()
@@ -383,7 +393,7 @@ class RabbitMQStore:
     def _connection(self, key: ConnectionKey) -> RabbitMQConnection:
         if key not in self._connections:
             self._connections[key] = RabbitMQConnection(
-                self._address, connect_s=self._connect_s, prefix=self._prefix
+                self._address, connect_s=self._connect_s, prefix=self.prefix
             )
         return self._connections[key]
 

@@ -19,7 +19,9 @@ from coordination.connections.redis.sentinel.watcher import PrimaryWatcher
 from coordination.connections.redis.slots import key_of, with_prefix
 from coordination.connections.redis.store import CONNECT_MS, DEADLINE_MS, Argument, wire_prefix_of
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+from coordination.kernel.settings.values import REDIS
 from coordination.runtime import deadlines, timeouts
+from coordination.runtime.isolated_run import UsedServer
 
 _READ_BYTES = 65_536
 
@@ -83,7 +85,7 @@ class AsyncRedisConnection:
         """
         limits: Mapping[str, Any] = options or {}
         self.alias = alias
-        self._prefix = wire_prefix_of(limits)
+        self._settings = UsedServer(REDIS, alias, location, limits)
         self.address = address_of(location)
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
         self._connect_s = limits.get("connect_ms", CONNECT_MS) / 1000
@@ -103,7 +105,7 @@ class AsyncRedisConnection:
             try:
                 async with timeouts.timeout(limit_ms / 1000):
                     connection = await self._connect(command)
-                    connection.send(with_prefix(self._prefix, command))
+                    connection.send(with_prefix(wire_prefix_of(self._settings), command))
                     sent = True
                     if isinstance(reply := await connection.read(), RedisReplyError):
                         raise reply

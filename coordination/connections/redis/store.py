@@ -34,7 +34,9 @@ from coordination.connections.redis.sentinel.watcher import PrimaryWatcher
 from coordination.connections.redis.single_server_client import RedisServer
 from coordination.connections.redis.slots import slot_of, slot_of_key, with_prefix
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
-from coordination.runtime import clock, deadlines
+from coordination.kernel.settings.values import REDIS
+from coordination.runtime import clock, deadlines, isolated_run
+from coordination.runtime.isolated_run import UsedServer
 
 __all__ = ["Argument", "Command", "RedisStore", "Script"]
 
@@ -64,12 +66,8 @@ class RedisStore:
         """
         limits: Mapping[str, Any] = options or {}
         self.alias = alias
-        self.wire_prefix = wire_prefix_of(limits)
-        """What this client puts before each key and channel that it sends.
-
-        Callers name keys without it. A script must derive further keys from its KEYS, and needs
-        the full name of a channel.
-        """
+        self._settings = UsedServer(REDIS, alias, location, limits)
+        self._store_prefix = _store_prefix_of(limits)
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
         try:
             pool = make_pool(
@@ -85,6 +83,17 @@ class RedisStore:
         self._cluster: ClusterRouter | None = None
         self._may_be_cluster = True
         """Whether the client has yet to detect if the server is part of a Redis Cluster."""
+
+    @property
+    def wire_prefix(self) -> str:
+        """What this client puts before each key and channel that it sends.
+
+        Callers name keys without it. A script must derive further keys from its KEYS, and needs
+        the full name of a channel. In a test run, it changes after a fork, so do not keep it.
+        """
+        if isolated_run.current is None:
+            return self._store_prefix
+        return wire_prefix_of(self._settings)
 
     @property
     def address(self) -> str:
@@ -210,7 +219,8 @@ class RedisStore:
 
     def unprefixed(self, keys: Sequence[bytes]) -> list[bytes]:
         """Return the keys in a SCAN reply as callers name them."""
-        return [key[len(self.wire_prefix) :] for key in keys]
+        length = len(self.wire_prefix)
+        return [key[length:] for key in keys]
 
     def begin(self, commands: Sequence[Command]) -> PendingCommands | None:
         """Send the commands without waiting, and return an object from which to read the replies.
@@ -291,13 +301,15 @@ class RedisStore:
 
     def _renamed(self, commands: Sequence[Command]) -> Sequence[Command]:
         """Return the commands with a test's namespace and the store's prefix in their keys."""
+        if isolated_run.has_ended_for(self._settings):
+            raise StoreUnavailable(f"Store {self.alias!r}: the test run is over.", store=self.alias)
         if per_test_namespace.current is not None:
             commands = per_test_namespace.current.redis_commands(self, commands)
         prefix = self.wire_prefix
         return [with_prefix(prefix, command) for command in commands] if prefix else commands
 
     def _exchange(self, commands: Sequence[Command], until: float) -> list[Any]:
-        if self.wire_prefix or per_test_namespace.current is not None:  # saves a call
+        if self._store_prefix or isolated_run.current or per_test_namespace.current:  # saves a call
             commands = self._renamed(commands)
         if self._cluster is not None:
             return self._cluster.exchange(commands, until)
@@ -437,8 +449,14 @@ class Script:
         return (str(len(keys)), *keys, *arguments)
 
 
-def wire_prefix_of(options: Mapping[str, object]) -> str:
-    """Return what precedes the keys and channels of a store with these options."""
+def wire_prefix_of(server: UsedServer) -> str:
+    """Return what precedes the keys and channels of a store: its PREFIX, and a test run's."""
+    of_store, of_run = _store_prefix_of(server.options), isolated_run.prefix_on(server)
+    # An account's ACL may allow only the keys that begin with "concord:".
+    return f"{of_store}concord:{of_run}:" if of_run else of_store
+
+
+def _store_prefix_of(options: Mapping[str, object]) -> str:
     return f"{options['store_prefix']}:" if "store_prefix" in options else ""
 
 

@@ -20,6 +20,7 @@ import django.db
 from django.db import connections
 
 from coordination import runtime
+from coordination.connections import database_bans
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db import database, patches, row_waits
 from coordination.connections.django_db.row_waits import Subject
@@ -30,7 +31,7 @@ from coordination.connections.sqlite.sidecar import (
     retry_while_busy,
 )
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
-from coordination.runtime import clock, deadlines
+from coordination.runtime import clock, deadlines, isolated_run
 
 DJANGO_TIMEOUT_MS = 5_000
 """How long Python's sqlite3 waits for other writers, unless OPTIONS has a `timeout`."""
@@ -167,6 +168,8 @@ class DjangoFile:
         require_supported_version(self._store)
         database.require_time_left(self._using)
         connection = connections[self._using]
+        if isolated_run.current is not None:  # the project may have connected already
+            database_bans.check_django_connection(connection)
         try:
             connection.ensure_connection()
         except django.db.DatabaseError as error:

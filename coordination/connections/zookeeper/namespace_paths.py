@@ -1,6 +1,7 @@
-"""Moves ZooKeeper requests into a test's namespace: `/concord` becomes `/concord-test-…`."""
+"""Moves ZooKeeper requests into the namespace of a test or a test run, as in `/concord-test-…`."""
 
 import re
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
@@ -13,7 +14,7 @@ from coordination.connections.zookeeper.requests import (
     WatchEvent,
 )
 
-_SUFFIX = re.compile(r"(?<=/concord)-test-[0-9a-f]{16}")
+_SUFFIX = re.compile(r"(?<=/concord)(?:-testrun-\w+|-test-[0-9a-f]{16})+")
 
 
 class _RestoredEvent(NamedTuple):
@@ -42,11 +43,26 @@ def namespaced(request: Request, *, root: str, name: str) -> Request:
     top = f"{root}/concord"
 
     def moved(path: str) -> str:
-        # Paxos acceptors are set up once by an operator, so their nodes are not moved.
+        # Paxos acceptors are set up once for all tests, so their nodes are not moved.
         if f"{path}/".startswith(f"{top}/") and not path.startswith(f"{top}/consensus"):
             return f"{top}-{name}{path.removeprefix(top)}"
         return path
 
+    return _with_paths(request, moved)
+
+
+def in_run(request: Request, *, root: str, prefix: str) -> Request:
+    """Return the request with its paths moved to `/concord-<prefix>`, around a test's namespace."""
+    top = f"{root}/concord"
+
+    def moved(path: str) -> str:
+        is_ours = f"{path}/".startswith((f"{top}/", f"{top}-test-"))
+        return f"{top}-{prefix}{path.removeprefix(top)}" if is_ours else path
+
+    return _with_paths(request, moved)
+
+
+def _with_paths(request: Request, moved: Callable[[str], str]) -> Request:
     if isinstance(request, Multi):
         return Multi([replace(step, path=moved(step.path)) for step in request.steps])
     if isinstance(request, GetData | GetChildren) and request.watch is not None:

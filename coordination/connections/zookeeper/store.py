@@ -36,7 +36,7 @@ from coordination.connections.zookeeper.errors import (
     ZooKeeperRefused,
 )
 from coordination.connections.zookeeper.kazoo_handler import KazooHandler
-from coordination.connections.zookeeper.namespace_paths import namespaced, restored
+from coordination.connections.zookeeper.namespace_paths import in_run, namespaced, restored
 from coordination.connections.zookeeper.pending_replies import (
     BlockingReplySlot,
     PendingRequests,
@@ -63,9 +63,11 @@ from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
 )
+from coordination.kernel.settings.values import ZOOKEEPER
 from coordination.kernel.settings.zookeeper import ZooKeeperSecurity
 from coordination.kernel.urls import MALFORMED, redact
-from coordination.runtime import clock, deadlines
+from coordination.runtime import clock, deadlines, isolated_run
+from coordination.runtime.isolated_run import UsedServer
 
 logger = logging.getLogger(__name__)
 logger.addFilter(has_no_credentials)
@@ -121,6 +123,7 @@ class ZooKeeperStore:
         """
         limits: Mapping[str, Any] = options or {}
         self.alias = alias
+        self._settings = UsedServer(ZOOKEEPER, alias, location, limits)
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
         self.requested_session_ms: int = limits.get("session_ms", SESSION_MS)
         self.session_ms: int = self.requested_session_ms
@@ -333,7 +336,7 @@ class ZooKeeperStore:
             ) from error
         except ZookeeperError as error:
             raw = error
-        if per_test_namespace.current is not None and isinstance(raw, list):
+        if (isolated_run.current or per_test_namespace.current) and isinstance(raw, list):
             raw = [restored(result) for result in raw]
         return decode_reply(request, raw, store=self.alias)
 
@@ -435,13 +438,21 @@ class _SessionClient:
 
     def send(self, request: Request, pending: ReplySlot) -> None:
         """Send a request. Its reply is delivered to `pending`."""
-        if (namespace := per_test_namespace.current) is not None and (
-            store := self._store()
-        ) is not None:
-            namespace.zookeeper_stores.add(store)
-            request = namespaced(request, root=store.root, name=namespace.name)
+        if isolated_run.current or per_test_namespace.current:
+            request = self._isolated(request)
         # kazoo's own methods make this call. It has no method for some of these requests.
         self.client._call(encode_request(request, self._acl), pending)
+
+    def _isolated(self, request: Request) -> Request:
+        """Return the request with its paths in the namespaces of the test and the test run."""
+        store = self._store()
+        if store is None or isolated_run.has_ended_for(store._settings):
+            raise StoreUnavailable("The test that has used this ZooKeeper store is over.")
+        if (namespace := per_test_namespace.current) is not None:
+            namespace.zookeeper_stores.add(store)
+            request = namespaced(request, root=store.root, name=namespace.name)
+        prefix = isolated_run.prefix_on(store._settings)
+        return in_run(request, root=store.root, prefix=prefix) if prefix else request
 
     def wait_for(self, pending: BlockingReplySlot, *, sent_at: float, until: float) -> None:
         """Wait for one reply. Raises KazooTimeoutError at `until`.

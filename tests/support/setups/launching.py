@@ -36,6 +36,7 @@ class Project:
 
     def __init__(self, folder, redis_url, database):
         self.folder = folder
+        self.isolates_tests = True
         self._broker_url = f"{redis_url}/0"
 
         def cache(backend, number, **options):
@@ -100,6 +101,7 @@ class Project:
             "PYTHONPATH": os.pathsep.join([str(ROOT), str(self.folder)]),
             "CELERY_BROKER_URL": self._broker_url,
             "HOME": str(self.folder),
+            "CONCORD_ISOLATE_TESTS": "1" if self.isolates_tests else "0",
         }
 
     def python(self, *arguments):

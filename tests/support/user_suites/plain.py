@@ -10,7 +10,7 @@ from django.db import connection, connections, transaction
 from django.test import SimpleTestCase, TestCase, TransactionTestCase
 
 from coordination import counter, distributed_transaction, lock, queue
-from coordination.exceptions import QueueFull
+from coordination.exceptions import CoordinationError, QueueFull
 from tests.support.setups.project.shop.models import Entry
 
 
@@ -95,5 +95,9 @@ class InTransactionTestCase(TransactionTestCase):
 
 class WithoutDatabase(SimpleTestCase):
     def test_lock(self):
-        with lock("simple", wait=0):
-            pass
+        if connection.vendor == "sqlite":  # whose locks are in a temporary file
+            with lock("simple", wait=0):
+                pass
+        else:
+            with self.assertRaisesMessage(CoordinationError, "django.test.TestCase"):
+                lock("simple").acquire(wait=0)

@@ -236,11 +236,12 @@ class RedisValueStore:
         values count as missing. The values are then deleted, because Redis may evict that record.
         Return those sequence numbers, one for each shard.
         """
+        channel = self.store.wire_prefix + self.channel
         calls = [
             (
                 # KEYS[1] is unused, but must be a Concord key: an ACL may deny all others.
                 (self._cleared[shard], self._numbers[shard], self._cleared[shard]),
-                ("", "", self.channel, notification_prefix(CLEARED, shard, b"", None), "", ""),
+                ("", "", channel, notification_prefix(CLEARED, shard, b"", None), "", ""),
             )
             for shard in range(SHARDS)
         ]
@@ -307,7 +308,7 @@ class RedisValueStore:
         Redis replies by publishing the latest sequence number of every shard on `channel`, to which
         only this process subscribes.
         """
-        self._probe(self._numbers, (channel, probe_id))
+        self._probe(self._numbers, (self.store.wire_prefix + channel, probe_id))
 
     def send_probe_nowait(self, channel: str, probe_id: int) -> bool:
         """Ping Redis without blocking, to confirm that this process's local copies are current.
@@ -316,6 +317,7 @@ class RedisValueStore:
         connection is idle.
         """
         keys = self._numbers
+        channel = self.store.wire_prefix + channel
         sent = self.store.begin([("EVALSHA", self._probe.sha, len(keys), *keys, channel, probe_id)])
         if sent is None:
             return False
@@ -349,7 +351,7 @@ class RedisValueStore:
             (
                 payload,
                 "" if ttl_ms is None else ttl_ms,
-                self.channel,
+                self.store.wire_prefix + self.channel,
                 notification_prefix(kind, shard, key, ttl_ms),
                 only_if,
                 key,

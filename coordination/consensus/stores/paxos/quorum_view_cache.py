@@ -7,10 +7,11 @@ other than its own.
 from collections.abc import Sequence
 
 from coordination.consensus.core.types import AcceptorInfo, QuorumView
+from coordination.consensus.stores.paxos import isolated_quorum
 from coordination.consensus.stores.paxos.broadcast import Broadcast, format_errors
 from coordination.consensus.stores.protocol import Acceptor
 from coordination.exceptions import CoordinationError, StoreUnavailable
-from coordination.runtime import clock
+from coordination.runtime import clock, isolated_run
 
 GRACE_S = 0.05
 """Extra seconds to wait for the remaining acceptors when reloading the quorum's membership.
@@ -40,7 +41,8 @@ class QuorumViewCache:
         Raises StoreUnavailable if no acceptor has one.
         """
         view = self._view
-        return self._load(until) if view is None else view
+        # In a test run, a flush empties an acceptor, and a forked worker has other acceptors.
+        return self._load(until) if view is None or isolated_run.current else view
 
     def require_bootstrap(self, *, until: float) -> None:
         """Raise StoreUnavailable if the acceptors reply that they are not bootstrapped.
@@ -77,6 +79,7 @@ class QuorumViewCache:
             self._view = None
 
     def _load(self, until: float) -> QuorumView:
+        isolated_quorum.bootstrap_if_needed(self._acceptors, until=until)
         latest: QuorumView | None = None
         errors: dict[str, str] = {}
         responses, self._highest_version = 0, max(1, self._highest_version)

@@ -189,7 +189,7 @@ class OwnerCheckedScript(BatchedScript):
             *arguments,
             *owner_arguments,
             OWNERSHIP_TTL_MS,
-            self._nodes,
+            self._store.wire_prefix + self._nodes,
             key,
         )
 

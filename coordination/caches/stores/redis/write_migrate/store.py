@@ -194,8 +194,9 @@ class OwnedValueStore(RedisValueStore):
         Those are the processes that are subscribed to their own Pub/Sub channel and have an
         unexpired lease.
         """
-        pattern = escape_glob(self.nodes.encode()) + b"*"
-        leases = self.store.call_at_key(self.nodes, "PUBSUB", "CHANNELS", pattern)
+        pattern = escape_glob((self.store.wire_prefix + self.nodes).encode()) + b"*"
+        channels = self.store.call_at_key(self.nodes, "PUBSUB", "CHANNELS", pattern)
+        leases = self.store.unprefixed(channels)
         live = self.store.call("MGET", *leases) if leases else ()
         return sorted(
             lease.decode().removeprefix(self.nodes)

@@ -120,7 +120,6 @@ def _connect_upcalls() -> None:
 
     # These import their modules on first use, because most processes never call them.
     upcalls.load_builtin_participants.connect(_load_builtin_participants)
-    upcalls.lock_replay_record.connect(_lock_replay_record)
     upcalls.ping_store.connect(_ping_store)
     upcalls.read_overdue_follow_ups.connect(_read_overdue_follow_ups)
     upcalls.read_schedules.connect(_read_schedules)
@@ -158,12 +157,6 @@ def _record_refused_commit(grant: Any) -> None:
     from coordination.locks.observe.stale_writes import record_refused_commit
 
     record_refused_commit(grant)
-
-
-def _lock_replay_record(message_id: str, ttl_ms: int) -> object:
-    from coordination.locks.replay_records import LockReplayRecord
-
-    return LockReplayRecord(message_id, ttl_ms=ttl_ms)
 
 
 def _ping_store(kind: str, alias: str) -> None:

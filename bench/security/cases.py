@@ -1,6 +1,5 @@
 """The operations whose cost is measured. An agent loads this module, with the feature off or on."""
 
-import os
 from collections.abc import Callable
 from functools import partial
 
@@ -10,27 +9,22 @@ from bench.harness.threaded_case import Operation, ThreadedCase
 from bench.rows import row_ids
 from coordination import distributed_transaction, optimistic, queue
 from coordination.caches import WriteNotifyCache
-from coordination.queues import tasks
 
 VALUE = "x" * 1000
 CHUNK_S = 0.05
-WORKER_TIMEOUT_S = 60
-"""Long enough for the worker to start."""
 
 
-def cases(feature: str, state: str) -> list[Case]:
-    """Return the cases of "encryption" or "signing". `state` is "off" or "on"."""
-    operations: dict[str, Callable[[str], Operation]] = {"task round trip": _task}
-    if feature == "encryption":
-        operations = {
-            "queue on Redis": partial(_queue, "redis"),
-            "queue on PostgreSQL": partial(_queue, "database"),
-            "cache set": _cache_set,
-            "cache get": _cache_get,
-            "optimistic update on Redis": partial(_update, "redis"),
-            "optimistic update on PostgreSQL": partial(_update, "database"),
-            "inline transaction": _transaction,
-        }
+def cases(_feature: str, state: str) -> list[Case]:
+    """Return the cases of encryption. `state` is "off" or "on"."""
+    operations: dict[str, Callable[[str], Operation]] = {
+        "queue on Redis": partial(_queue, "redis"),
+        "queue on PostgreSQL": partial(_queue, "database"),
+        "cache set": _cache_set,
+        "cache get": _cache_get,
+        "optimistic update on Redis": partial(_update, "redis"),
+        "optimistic update on PostgreSQL": partial(_update, "database"),
+        "inline transaction": _transaction,
+    }
     return [
         _case(f"{label}, {state}", make(f"bench-{state}")) for label, make in operations.items()
     ]
@@ -81,16 +75,6 @@ def _transaction(name: str) -> Operation:
                 tx.enlist(participant, row=row, note=VALUE)
 
     return commit
-
-
-def _task(name: str) -> Operation:
-    worker_queue = f"bench.{os.environ['BENCH_SECURITY']}"
-
-    def call() -> None:
-        result = tasks.publish.apply_async((f"{name}-tasks", VALUE), queue=worker_queue)
-        _expect(result.get(timeout=WORKER_TIMEOUT_S)["code"], "ok")
-
-    return call
 
 
 def _expect(found: object, expected: str) -> None:

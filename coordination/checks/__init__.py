@@ -35,11 +35,11 @@ from coordination.checks.libraries import (
     check_optional_packages,
     check_tasks_framework,
 )
-from coordination.checks.login import check_login_throttle
+from coordination.checks.login import check_login_page, check_login_throttle
 from coordination.checks.registration import TAG, Check
 from coordination.checks.servers import check_servers
 from coordination.checks.shared_commits import check_atomic_databases, check_shared_commits
-from coordination.checks.signing import check_envelope_ttl, check_signing_on_deploy
+from coordination.checks.signing import check_signing_key, check_signing_on_deploy
 from coordination.checks.stores import (
     check_acceptors,
     check_redis_is_not_shared,
@@ -69,8 +69,9 @@ __all__ = [
     "check_coordinator",
     "check_database_stores",
     "check_durable_databases",
-    "check_envelope_ttl",
+    "check_signing_key",
     "check_last_resources",
+    "check_login_page",
     "check_login_throttle",
     "check_misnamed_settings",
     "check_no_failpoints",

@@ -32,7 +32,7 @@ PRIVATE = {
     "celery": {
         "billiard.reduction": "register",
         "celery._state": "_apps _tls default_app",
-        "celery.app.amqp:AMQP": "Queues _producer_pool _rtable flush_routes",
+        "celery.app.amqp:AMQP": "Queues _create_task_sender _producer_pool _rtable flush_routes",
         "celery.app.amqp:Queues": "create_missing= self.aliases",
         "celery.app.base:Celery": "_pool _fixups builtin_fixups producer_or_acquire",
         "celery.app.routes:Router": "create_missing= lookup_route route",

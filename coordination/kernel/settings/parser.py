@@ -420,6 +420,7 @@ def _queues(table: Mapping[str, object]) -> QueueSettings:
     queues = QueueSettings(
         visibility_ms=duration(table, "VISIBILITY", 30, where),
         max_attempts=count(table, "MAX_ATTEMPTS", 5, where),
+        is_max_attempts_set=optional(table, "MAX_ATTEMPTS", None) is not None,
         backoff_ms=duration(table, "BACKOFF", 1, where),
         backoff_max_ms=duration(table, "BACKOFF_MAX", 600, where),
         dedup_window_ms=duration(table, "DEDUP_WINDOW", 300, where),

@@ -13,8 +13,7 @@ from celery import Celery, chain, current_app, signature
 
 from coordination import counter, tasks
 from coordination.audit.tables import AuditEntry
-from coordination.celery_support import refusals, task_messages
-from coordination.celery_support.task_messages import TaskCall
+from coordination.celery_support import refusals, relays
 from coordination.locks.continuations.tables import Continuation
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.connections.own_redis import own_redis
@@ -70,6 +69,11 @@ def app(settings):
     url = settings.CELERY_BROKER_URL
     with temporary_app("billing", broker=url, backend=url, fixups=[]) as app:
         yield app
+
+
+def as_stranger():
+    """Return a context in which this process, which has the project's keys, signs nothing."""
+    return relays.handling("stranger", {"callbacks": ["coordination."]})
 
 
 def call(app, options):
@@ -138,7 +142,7 @@ def invalid_message(kind, rng, calls, handled):
         link = signature(options["name"], kwargs=arguments, immutable=True, queue="bank.call")
         return {"name": "celery.accumulate", "args": [1], "link": link, "queue": "bank.call"}
     elif kind == "expired":
-        options = sign(task, arguments, "bank", ttl=-rng.uniform(0.01, 1e5))
+        options = sign(task, arguments, "billing", ttl=-rng.uniform(0.01, 1e5))
     elif kind == "replayed":
         options = dict(rng.choice(handled))
     elif task in ("lock.force_release", "transaction.cancel"):
@@ -182,7 +186,8 @@ def test_none_of_1000_invalid_messages_has_an_effect(worker, app, own_redis):
 
     for number in range(1_000):
         options = invalid_message(kinds[number % len(kinds)], rng, calls, handled)
-        app.send_task(**options, ignore_result=True)
+        with as_stranger():
+            app.send_task(**options, ignore_result=True)
     send_under_another_id(app, sign(*calls[0]))
     drain(app)
 
@@ -210,10 +215,9 @@ def test_imported_tasks_are_signed_and_encrypted(worker, app, monkeypatch):
     assert "MARKER" not in json.dumps(app.AsyncResult(result.id).get(timeout=TIMEOUT_S))
 
 
-def test_signed_calls_on_rabbitmq_with_rpc_replies(rabbitmq_url, stack, settings):
+def test_signed_calls_on_rabbitmq_with_rpc_replies(rabbitmq_url, stack):
     command = (*WORKER, "--queues", "bank.call,bank.prepare,bank.finish", "--concurrency", "1")
     stack.run("signing", command, {"BROKER": "rabbitmq", "RABBITMQ_URL": rabbitmq_url})
-    settings.COORDINATION = settings.COORDINATION | {"SIGNING": SIGNING | {"UNSIGNED": "log"}}
     name, task = "billing:n", "coordination.counter.add"
     options = {"broker": rabbitmq_url, "backend": "rpc://", "set_as_current": False, "fixups": []}
     with Celery("billing", **options) as app, ExitStack() as cleanup:
@@ -221,14 +225,14 @@ def test_signed_calls_on_rabbitmq_with_rpc_replies(rabbitmq_url, stack, settings
         reply = {"reply_to": app.thread_oid}
         swap = sign("counter.compare_and_set", {"name": name, "expected": 1, "new": 9}, **reply)
         assert not call(app, swap)["written"]
-        in_header = task_messages.protect_message(
-            task, TaskCall(args=(name,), kwargs={}), reply | {"queue": "bank.call"}, encrypt=False
-        )
-        assert task_messages.SIGNED_HEADER in in_header["headers"]
-        assert call(app, in_header | {"name": task})["value"] == 1
+        in_header = sign("counter.add", {"name": name}, **reply)  # as release 0.9 could send it
+        in_header["headers"] = {"concord_signed": in_header.pop("kwargs")["signed"]}
+        with as_stranger():
+            assert call(app, in_header)["value"] == 1
 
         app.send_task(**swap, ignore_result=True)
-        unsigned = app.send_task(task, (name,), queue="bank.call").get(timeout=TIMEOUT_S)
+        with as_stranger():
+            unsigned = app.send_task(task, (name,), queue="bank.call").get(timeout=TIMEOUT_S)
         assert (unsigned["code"], counter(name).get()) == ("bad_signature", 1)
 
         begin = {"name": "billing:pay", "branches": DEPOSITS, "deadline": 900}

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Never
 
 from coordination.django_tasks.core.attempt_rules import Backoff, ErrorClasses, to_backoff_ms
 from coordination.exceptions import InvalidArgument
-from coordination.kernel import durations
+from coordination.kernel import callables, durations
 from coordination.kernel.name_templates import NameTemplate
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import unknown_message
@@ -142,7 +142,7 @@ def require_arguments(
     task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], *, what: str
 ) -> None:
     """Raise InvalidArgument if a task's function could never be called with these arguments."""
-    signature = inspect.signature(task.func, follow_wrapped=False)  # a decorator may add some
+    signature = callables.signature(task.func, follow_wrapped=False)  # a decorator may add some
     try:
         signature.bind(*[None] * task.takes_context, *args, **kwargs)
     except TypeError as error:
@@ -191,7 +191,7 @@ def _backoff_function(backoff: object) -> Backoff | None:
     if not callable(backoff):
         return None
     try:
-        inspect.signature(backoff).bind(1, Exception())
+        callables.signature(backoff).bind(1, Exception())
         is_usable = not inspect.iscoroutinefunction(backoff)
     except TypeError, ValueError:
         is_usable = False

@@ -5,12 +5,14 @@ import os
 import shutil
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from traceback import walk_tb
 from typing import Final
 
 import django.db
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.utils import CursorWrapper
 
 from coordination import conf, runtime
 from coordination.connections.database_errors import (
@@ -23,7 +25,7 @@ from coordination.connections.django_db.deadlines import custom_deadline
 from coordination.connections.django_db.errors import close_if_standby
 from coordination.connections.django_db.lifecycle import without_pool
 from coordination.connections.error_origins import causes, database_of
-from coordination.exceptions import CoordinationError, TransactionAborted
+from coordination.exceptions import CoordinationError, HandlerTimeout, TransactionAborted
 from coordination.kernel.settings.values import DATABASE
 from coordination.queues.core.outage_rules import ServerRef
 from coordination.runtime import clock, upcalls
@@ -64,8 +66,11 @@ def find_outage(
 
     Call this in the handler's thread. `atomic` is a database that is known to be no replica.
     """
-    suspects = filter(None, map(_server_of, causes(raised, with_context=True)))
-    for server in dict.fromkeys(suspects):
+    errors = causes(raised, with_context=True)
+    suspects = [_server_of(error) for error in errors]
+    if isinstance(raised, HandlerTimeout):  # a silent database raises no error of its own
+        suspects += [ServerRef("database", name) for name in map(_awaited_database, errors) if name]
+    for server in dict.fromkeys(filter(None, suspects)):
         drop_read_only_sessions()
         if is_down(server, tries_write=tries_write, atomic=atomic):
             return server
@@ -114,6 +119,17 @@ def _server_of(error: BaseException) -> ServerRef | None:
         return ServerRef("store", alias)
     if alias.startswith("cache "):
         return ServerRef("cache", alias.removeprefix("cache "))
+    return None
+
+
+def _awaited_database(error: BaseException) -> str | None:
+    """Return the alias of the connection that the code was waiting for when `error` cut it off."""
+    for frame, _ in walk_tb(error.__traceback__):
+        if str(frame.f_globals.get("__name__")).startswith("django.db."):
+            owner = frame.f_locals.get("self")
+            connection = owner.db if isinstance(owner, CursorWrapper) else owner
+            if isinstance(connection, BaseDatabaseWrapper):
+                return connection.alias
     return None
 
 

@@ -49,6 +49,13 @@ def postpone_for(
     return requested if requested and requested.action is SettleAction.RELEASE else None
 
 
+def hold_back_after(attempt: HandlerAttempt, error: BaseException, *, atomic: str | None) -> None:
+    """Hold back the function of an attempt that has timed out for good, if a server is silent."""
+    facts = _examine(error, atomic)
+    if facts.down is not None and attempt.may_repeat and not attempt.may_repeat(error):
+        attempt.outage = after_error(replace(facts, may_repeat=False)).outage
+
+
 def requested_release(delivery: Delivery, error: BaseException) -> Settlement | None:
     """Return the release that the handler requests by raising `error`, if it requests one."""
     decision = after_error(ErrorFacts(requested_delay_ms=requested_delay_ms(error)))

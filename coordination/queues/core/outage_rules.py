@@ -65,7 +65,7 @@ class ErrorFacts:
     """The server that raised the error, if a probe confirms its outage."""
     is_full: bool = False
     is_replaced: bool = False
-    """Whether the handler has caught the server's error, and raised one that is not `from` it."""
+    """Whether the exception is a timeout, or has replaced the server's error without `from`."""
     may_repeat: bool = True
     """Whether the message may run again after this error."""
 

@@ -109,7 +109,7 @@ def test_a_process_without_heartbeats_reports_until_the_queue_is_purged(
 def test_a_few_tasks_with_a_distant_retry_are_named_until_they_are_cancelled(
     database, name, worker, settings
 ):
-    settings.COORDINATION = settings.COORDINATION | {"QUEUES": {"BACKOFF": 600}}
+    settings.COORDINATION = settings.COORDINATION | {"QUEUES": {"MAX_ATTEMPTS": 5, "BACKOFF": 600}}
     task = task_bodies.broken.using(queue_name=name)
     results = [task.enqueue(fails=number % 10 == 0) for number in range(30)]
     for _ in range(3):  # they keep the queue from being empty

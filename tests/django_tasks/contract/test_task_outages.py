@@ -1,6 +1,7 @@
 """After a confirmed outage, a task that may repeat waits. Any other holds back its function."""
 
 import asyncio
+import socket
 from contextlib import nullcontext
 from pathlib import Path
 from unittest.mock import Mock
@@ -10,7 +11,7 @@ from django.contrib.auth.models import Group
 from django.db import OperationalError, connections, transaction
 
 from config.servers.ports import free_port
-from coordination import counter, distributed_atomic
+from coordination import HandlerTimeout, counter, distributed_atomic
 from coordination.django_tasks.framework import task
 from coordination.django_tasks.tables import TaskRow
 from coordination.queues.client import exactly_once, outage_probe
@@ -151,6 +152,23 @@ def test_outage_fails_only_the_tasks_that_meet_it(
     assert statuses.count("FAILED") in (1, 2)
     assert [result.attempts for result in backlog] == [1] * len(backlog)
     assert len(Path(log).read_text().split()) == len(backlog)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pool", ["threads", "processes"])
+def test_silent_database_times_out_only_one_task(
+    database, name, proxy, worker, tmp_path, monkeypatch, pool
+):
+    monkeypatch.setattr(outage_probe, "PROBE_S", 2)
+    q = database.queue(name)
+    log = str(tmp_path / "calls")
+    backlog = [report.using(queue_name=name).enqueue(log) for _ in range(3)]
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        proxy.lead_to(silent.getsockname()[1])
+        worker(database, pool=pool, concurrency=1, timeout=1)
+        until(lambda: q.stats().totals.delivered > len(backlog) or not q.stats().held)
+    assert summary(backlog[0]) == ["FAILED", 1, HandlerTimeout]
+    assert Path(log).read_text().split() == ["called"]
 
 
 @pytest.mark.core

@@ -88,6 +88,7 @@ def test_timeout_is_logged_once(last_attempt, handler, caplog):
 
 
 def test_failures_that_are_retried_share_one_traceback(database, name, handler, caplog):
+    database.queue(name).redeclare(backoff=600)
     for _ in range(3):
         task_bodies.broken.using(queue_name=name).enqueue()
         run(handler, one(database.queue(name)))

@@ -64,6 +64,14 @@ def test_bad_option_fails_at_import(options, text):
     assert text in str(raised.value)
 
 
+def report(result_id: OnlyForMypy):  # noqa: F821
+    pass
+
+
+def test_annotation_may_name_a_type_that_is_not_imported():
+    assert task_options(on_failure=task(report))(task(reindex))
+
+
 def test_misplaced_decorator_fails_at_import():
     with pytest.raises(InvalidArgument, match="above @task"):
         task_options(max_attempts=2)(reindex)

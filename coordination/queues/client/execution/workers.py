@@ -23,6 +23,7 @@ from coordination.queues.client.execution.stall_tracker import OverrunningThread
 from coordination.queues.client.execution.watchdog import HandlerWatchdog
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.outage_memory import OutageMemory
+from coordination.queues.client.postponement import hold_back_after
 from coordination.queues.client.prefetch_buffer import PrefetchBuffer
 from coordination.queues.core.attempt_pace import AttemptPace
 from coordination.queues.core.retry_rules import is_last_attempt
@@ -127,7 +128,7 @@ class Workers:
     def _replace(
         self, thread: threading.Thread, attempt: HandlerAttempt, error: HandlerTimeout
     ) -> None:
-        self._start((attempt, partial(abort, self._handler, attempt, error)))
+        self._start((attempt, partial(self._abort, attempt, error)))
         self._threads.discard(thread)
         queue = attempt.delivery.queue
         newest = OverrunningThread(thread, self._handler.label(attempt.delivery), clock.monotonic())
@@ -139,6 +140,11 @@ class Workers:
                 'pool="processes".',
                 name=queue.name,
             )
+
+    def _abort(self, attempt: HandlerAttempt, error: HandlerTimeout) -> Settlement | None:
+        outcome = abort(self._handler, attempt, error)
+        hold_back_after(attempt, error, atomic=self._handler.atomic)
+        return outcome
 
     def _serve(self, timed_out: tuple[HandlerAttempt, RunAttempt] | None) -> None:
         runner = AttemptRunner(self._handler)

@@ -65,6 +65,26 @@ def find(call: TaskCall, find_parameters: FindParameters) -> SecretFinder:
     return canvas.finder
 
 
+def successor_names(options: Mapping[str, Any]) -> set[str]:
+    """Return the tasks with positional arguments in a call's chain, chord and links."""
+    names = set()
+    pending = [options.get(option) for option in _SHIFTS]
+    visited = set()
+    while pending:
+        if not (canvas := pending.pop()) or id(canvas) in visited:
+            continue
+        visited.add(id(canvas))
+        if isinstance(canvas, list | tuple):
+            pending += canvas
+        elif isinstance(canvas, dict) and "task" in canvas:
+            if canvas.get("args"):
+                names.add(canvas["task"])
+            pending += map((canvas.get("options") or {}).get, _SHIFTS)
+            if canvas.get("subtask_type"):
+                pending += map(canvas["kwargs"].get, ("tasks", "header", "body"))
+    return names
+
+
 @lru_cache(maxsize=4_096)
 def parameters_of_task(task: Any) -> Parameters | None:
     """Return the positional parameters of a task, or None for a task that is not known."""

@@ -25,7 +25,7 @@ OWN_STRATEGY_HEADER: Final = "concord_own_strategy"
 LOCK_KEY_HEADER: Final = "concord_lock_key"
 """The key of a unique task's lock, which only the caller can compute from any arguments."""
 PARAMETERS_HEADER: Final = "concord_parameters"
-"""The task's `Parameters` in the caller's code, which other processes may lack."""
+"""By name, the `Parameters` of the task and its successors, which other processes may lack."""
 HAS_SECRETS_HEADER: Final = "concord_has_secrets"
 """Whether anything is hidden in a body that only a worker can decode."""
 _UNPUBLISHED_HEADERS: Final = frozenset(

@@ -1,6 +1,8 @@
 """Masks the arguments of a stored message. It decodes no body that is not JSON."""
 
 import logging
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from celery import current_app
@@ -38,11 +40,11 @@ def read(name: str, message: EncodedMessage) -> StoredCall:
     headers = message.headers
 
     def find_parameters(task: str) -> Parameters | None:
-        noted = headers.get(PARAMETERS_HEADER) if task == name else None
+        noted = headers.get(PARAMETERS_HEADER, {}).get(task)
         return Parameters(*noted) if noted else _imported_parameters(task)
 
     if (call := celery_calls.read_json_call(message)) is None:
-        return _undecoded(headers, find_parameters(name))
+        return _undecoded(headers, partial(find_parameters, name))
     substitutes = hidden_arguments.substitutes(headers, call.typed)
 
     def task_call(values: dict[str, Any]) -> TaskCall:
@@ -61,15 +63,15 @@ def read(name: str, message: EncodedMessage) -> StoredCall:
     )
 
 
-def _undecoded(headers: dict[str, Any], parameters: Parameters | None) -> StoredCall:
+def _undecoded(headers: dict[str, Any], find_parameters: Callable[[], Parameters | None]) -> StoredCall:
     real = hidden_arguments.texts(headers)
     substituted = frozenset(headers.get(hidden_arguments.HEADER) or ())
     shown = {name: redact_text(text) for name, text in real.items()}
-    # The text cannot be split into its arguments.
-    has_secret_name = parameters is None or any(map(is_secret_name, parameters.all_names))
     has_args = "args" not in substituted and real.get("args", "") not in EMPTY_TEXTS
-    if has_args and has_secret_name and redaction.is_enabled():
-        shown["args"] = MASK
+    if has_args and redaction.is_enabled():
+        parameters = find_parameters()
+        if parameters is None or any(map(is_secret_name, parameters.all_names)):
+            shown["args"] = MASK  # the text cannot be split into its arguments
     has_secrets = headers.get(HAS_SECRETS_HEADER, True)  # release 0.9 did not note it
     return StoredCall(real, shown, substituted, has_secrets=has_secrets, secrets=None)
 

@@ -23,6 +23,8 @@ from coordination.admin_base.model_admins import (
 )
 from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.exceptions import StoreUnavailable
+from coordination.security.hidden_values import SecretFinder
+from coordination.security.redaction import shown_as
 from coordination.transactions.core.block_wording import in_block_terms
 from coordination.transactions.core.choices import BLOCK_PARTICIPANT, Form
 from coordination.transactions.stores.tables import Branch, Transaction
@@ -70,7 +72,21 @@ def _reason(row: Transaction | Branch) -> str:
 def _callback(row: Transaction) -> object:
     from coordination.transactions.stores.encrypted_values import display_then
 
-    return display_then(row.gid, row.then_signature)
+    signature = display_then(row.gid, row.then_signature)
+    finder = SecretFinder()
+    return shown_as(_without_positional(signature, finder), signature)
+
+
+def _without_positional(value: Any, finder: SecretFinder) -> Any:
+    """Mask the positional arguments in a canvas, whose tasks may be another service's."""
+    if isinstance(value, list):
+        return [_without_positional(item, finder) for item in value]
+    if not isinstance(value, dict):
+        return value
+    masked = {key: _without_positional(item, finder) for key, item in value.items()}
+    if "task" in value and isinstance(value.get("args"), list):
+        masked["args"] = finder.positional(value["args"], None)
+    return masked
 
 
 def _arguments(row: Branch) -> object:

@@ -9,6 +9,7 @@ from django.views.decorators.http import require_http_methods, require_safe
 from coordination import conf
 from coordination.celery_outbox.core.states import WITH_ERROR
 from coordination.celery_outbox.operator.arguments import read_arguments, undecoded_type
+from coordination.celery_outbox.operator.explanations import SECRETS_DELETED
 
 from ..format.timestamps import now_ms
 from ..limits import BODY_CHARS
@@ -74,7 +75,7 @@ def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
         args=arguments and format_value(arguments.args),
         kwargs=arguments and format_value(arguments.kwargs),
         has_payload=stored is not None,
-        lacks_secrets=without_secrets is not None,
+        resend_obstacle=SECRETS_DELETED if without_secrets else "",
         undecoded_type=stored and undecoded_type(stored),
         failures=failures,
         error=failures[0].error

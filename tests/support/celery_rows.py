@@ -10,10 +10,12 @@ from coordination.celery_outbox import payloads, queue_workers, row_sql, stored_
 from coordination.celery_outbox.core.loss_rules import LEASE_US
 from coordination.celery_outbox.core.states import UNFINISHED, CeleryState
 from coordination.celery_outbox.operator.databases import now_us
+from coordination.celery_outbox.outgoing import PARAMETERS_HEADER
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.celery_messages import EncodedMessage
+from coordination.security.parameters import Parameters
 
 SECOND_US = 1_000_000
 _STARTED = ("running", "succeeded", "failed", "retried", "lost")
@@ -29,7 +31,11 @@ def store_messages(state, count=1, *, ago_s=0, using="default", call=((), {}), *
     """Insert rows that got their state `ago_s` ago, and return them. `call` has the arguments."""
     now = now_us(using)
     serializer = columns.pop("serializer", "json")
-    headers = {"kwargsrepr": repr(call[1]), **columns.pop("headers", {})}
+    headers = {
+        "kwargsrepr": repr(call[1]),
+        PARAMETERS_HEADER: {columns.get("task", "shop.send"): Parameters((), 0, "args")},
+        **columns.pop("headers", {}),
+    }
     message = EncodedMessage.encode([*call, {}], {"serializer": serializer, "headers": headers})
     failure = columns.pop("failure", None)
     is_sent = state != "saved"

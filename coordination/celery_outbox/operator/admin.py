@@ -16,7 +16,7 @@ from django.utils.translation import gettext_lazy as _
 from coordination import conf
 from coordination.admin_base.columns import AdminColumns, display_value, encodable
 from coordination.admin_base.task_admin import BulkTaskAdmin
-from coordination.celery_outbox.operator.explanations import explain
+from coordination.celery_outbox.operator.explanations import SECRETS_DELETED, explain
 from coordination.celery_outbox.operator.failures import read_traceback
 from coordination.celery_outbox.operator.labels import FILTER_LABELS, STATE_LABELS
 from coordination.celery_outbox.operator.shown_states import in_states, shown_state
@@ -39,6 +39,13 @@ def _argument(name: str) -> Callable[[Any], object]:
         return encodable(getattr(read_arguments(row), name, None))
 
     return read
+
+
+def _reason(row: CeleryMessage) -> str:
+    from coordination.celery_outbox.operator.arguments import remaining_arguments
+
+    sentences = [explain(row), SECRETS_DELETED if remaining_arguments(row) else None]
+    return " ".join(str(sentence) for sentence in sentences if sentence)
 
 
 # The names `args`, `kwargs` and `traceback` select how a value is masked.
@@ -66,7 +73,7 @@ MESSAGE = AdminColumns(
     labels={"state": STATE_LABELS},
     readers={
         "traceback": lambda row: read_traceback(row) or "",
-        "reason": lambda row: str(explain(row) or ""),
+        "reason": _reason,
         **{name: _argument(name) for name in ("args", "kwargs")},
         **{
             column: _time(column)

@@ -48,6 +48,11 @@ _IN_STATE: Final[dict[str, dict[str, Text]]] = {
         ),
     },
 }
+SECRETS_DELETED: Final = _(
+    "This task cannot be sent again. Its call had a secret, which REDACT or argsrepr hides, and "
+    "that was deleted when the task ended. Call the task again from your code. To keep such tasks "
+    "in future, set ENCRYPTION in COORDINATION."
+)
 _REPUBLISHED: Final = _("Sent again, because its first publish was not recorded.")
 
 

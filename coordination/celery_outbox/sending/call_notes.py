@@ -17,8 +17,11 @@ def add(task: OutgoingTask, options: Mapping[str, Any]) -> None:
     substitutes = _inherited_substitutes(task, options) | _own_substitutes(task, options)
     notes: dict[str, Any] = {hidden_arguments.HEADER: substitutes}
     find_parameters = hidden_arguments.registered_in(task.app)
-    if options.get("args") and (parameters := find_parameters(task.name)):
-        notes[PARAMETERS_HEADER] = parameters
+    names = hidden_arguments.successor_names(options)
+    if options.get("args"):
+        names.add(task.name)
+    if names:
+        notes[PARAMETERS_HEADER] = {name: find_parameters(name) for name in sorted(names)}
     message = task.message
     if message.content_type != "application/json" or "compression" in message.headers:
         sent = {**options, "headers": message.headers}

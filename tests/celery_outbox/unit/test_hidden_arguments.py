@@ -9,16 +9,20 @@ from celery import Celery, signature
 
 from coordination.celery_outbox import payloads
 from coordination.celery_outbox.operator.arguments import masked_line, read_arguments
+from coordination.celery_outbox.outgoing import PARAMETERS_HEADER
 from coordination.connections.celery_messages import EncodedMessage
+from coordination.security.parameters import Parameters
 from coordination.security.redaction import HiddenValue, revealed
 
 LONG = "x" * 3_000
+ANY_ARGUMENTS = Parameters((), 0, "args")
 
 
-def stored(args, kwargs, encoding=None, **options):
+def stored(args, kwargs, encoding=None, parameters=ANY_ARGUMENTS, **options):
     message = Celery(set_as_current=False).amqp.as_task_v2("id", "task", args, kwargs, **options)
+    message.headers[PARAMETERS_HEADER] = {"task": parameters}
     encoded = EncodedMessage.encode(message.body, {"headers": message.headers, **(encoding or {})})
-    return SimpleNamespace(id="row", payload=payloads.to_payload(encoded, "row"))
+    return SimpleNamespace(id="row", task="task", payload=payloads.to_payload(encoded, "row"))
 
 
 @pytest.mark.parametrize(
@@ -64,3 +68,10 @@ def test_body_that_is_not_json_is_shown_as_celery_logs_it():
     row = stored((7,), {"password": "hunter2"}, {"serializer": "pickle"})
 
     assert masked_line(row) == "(7,), {'password': '[redacted]'}"
+
+
+@pytest.mark.parametrize(
+    ("serializer", "line"), [("json", '"[redacted]"'), ("pickle", "[redacted]")]
+)
+def test_unknown_tasks_positional_arguments_are_hidden(serializer, line):
+    assert masked_line(stored((7,), {}, {"serializer": serializer}, parameters=None)) == line

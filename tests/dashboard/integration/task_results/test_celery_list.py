@@ -31,7 +31,7 @@ def store(state, *args, **columns):
 
 
 def failed(*args, message="no tariff", **columns):
-    failure = StoredFailure(TRACEBACK.format(message))
+    failure = StoredFailure(TRACEBACK.format(message), is_searched=True)
     return store("failed", *args, error="ValueError", failure=failure, **columns)
 
 

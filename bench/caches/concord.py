@@ -25,8 +25,8 @@ def _cache(**options: Any) -> WriteNotifyCache:
     return WriteNotifyCache(redis_url(2), {"KEY_PREFIX": name, "OPTIONS": options})
 
 
-def _reading(**options: Any) -> Callable[[], Any]:
-    cache = _cache(**options)
+def _reading() -> Callable[[], Any]:
+    cache = _cache()
     cache.set(KEY, value())
     return repeated(partial(cache.get, KEY))
 
@@ -102,10 +102,7 @@ def _reporting_arrivals(cache: WriteNotifyCache, arrivals: Any) -> Iterator[None
 
 
 READ = CacheImplementation(name=case_names.CONCORD, make=_reading, each=CALLS_PER_SAMPLE)
-READ_FROZEN = CacheImplementation(
-    name=case_names.FROZEN, make=partial(_reading, COPY="frozen"), each=CALLS_PER_SAMPLE
-)
 WRITE = CacheImplementation(name=case_names.CONCORD, make=_writing)
 WRITE_WITHOUT_COPIES = CacheImplementation(
-    name=case_names.NO_COPIES, make=partial(_writing, L1=False)
+    name=case_names.NO_COPIES, make=partial(_writing, MAX_STALENESS=0)
 )

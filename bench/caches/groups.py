@@ -18,7 +18,6 @@ def groups() -> Mapping[str, list[CacheImplementation]]:
         "read": [*peers.READS_HERE, *peers.READS],
         "read cashews": [peers.READ_CASHEWS],
         "read concord": [concord.READ],
-        "read frozen": [concord.READ_FROZEN],
         "write": [*peers.WRITES, concord.WRITE, concord.WRITE_WITHOUT_COPIES],
         "write cashews": [peers.WRITE_CASHEWS],
     }

@@ -56,7 +56,9 @@ def _cache_set(name: str) -> Operation:
 
 
 def _cache_get(name: str) -> Operation:
-    cache = WriteNotifyCache(redis_url(2), {"KEY_PREFIX": f"{name}-get", "OPTIONS": {"L1": False}})
+    cache = WriteNotifyCache(
+        redis_url(2), {"KEY_PREFIX": f"{name}-get", "OPTIONS": {"MAX_STALENESS": 0}}
+    )
     cache.set("key", VALUE, None)
     return lambda: _expect(cache.get("key"), VALUE)
 

@@ -14,23 +14,18 @@ from django.utils.module_loading import import_string
 from coordination.caches.backends.coherent import CoherentCache, cache_name, get_tiers
 from coordination.caches.backends.write_back import WriteBackCache, WriteBackTiers
 from coordination.caches.backends.write_notify import WriteNotifyTiers
-from coordination.caches.client.options import DJANGO_REDIS_KEYS, KEYS, format_of
+from coordination.caches.client.options import format_of
 from coordination.caches.client.tiers import Tiers
 from coordination.caches.client.write_back.durability import durability_errors
 from coordination.connections.backend_settings import cache_aliases
 from coordination.connections.redis.address import identity_of, redis_urls_in
 from coordination.exceptions import CoordinationError
 from coordination.kernel.settings import ambiguities
-from coordination.kernel.settings.validators import match
 from coordination.kernel.suggestions import unknown_message
 
 CacheSettings = Mapping[str, Any]
 SESSION_ENGINES = tuple(
     f"django.contrib.sessions.backends.{name}" for name in ("cache", "cached_db")
-)
-_READ_BY_DJANGO = (
-    *("BACKEND", "LOCATION", "OPTIONS", "TIMEOUT", "KEY_PREFIX", "VERSION", "KEY_FUNCTION"),
-    "timeout",
 )
 _READ_YOUR_WRITES = "coordination.caches.read_your_writes"
 
@@ -61,22 +56,10 @@ def check_caches(caches: Mapping[str, CacheSettings]) -> Iterator[CheckMessage]:
 
 
 def _check_ambiguities(alias: str, entry: CacheSettings) -> Iterator[CheckMessage]:
-    """Warn about an ambiguous URL, and about misspelled or misplaced keys in a `CACHES` entry.
-
-    Django and Concord would both ignore such keys.
-    """
-    where = f"CACHES[{alias!r}]"
+    """Warn about a valid URL that probably does not mean what was intended (W021)."""
     primary = redis_urls_in(entry["LOCATION"])[0]
-    problems = [f"{where}['LOCATION']: {message}" for message in ambiguities.in_url(primary)]
-    options = (*KEYS, *DJANGO_REDIS_KEYS, *_backend(entry).tiers_class.OPTIONS)
-    for key in entry:
-        if key in _READ_BY_DJANGO:
-            continue
-        if name := match(key, [each for each in _READ_BY_DJANGO if each.isupper()]):
-            problems.append(f"{where}[{key!r}] is ignored, because Django reads only {name!r}.")
-        elif match(key, options):
-            problems.append(f"{where}[{key!r}] is ignored. Move it into 'OPTIONS'.")
-    for problem in problems:
+    for message in ambiguities.in_url(primary):
+        problem = f"CACHES[{alias!r}]['LOCATION']: {message}"
         yield Warning(problem, hint=ambiguities.HINT, id="concord.W021")
 
 

@@ -16,8 +16,15 @@ from coordination.caches.backends.aio import AsyncCacheMethods
 from coordination.caches.client.consistency_levels import SessionTicket, read_level
 from coordination.caches.client.delete_on_commit import delete_on_commit
 from coordination.caches.client.get_or_set import FillRequest, GetOrSet, GetOrSetSteps, run_steps
+from coordination.caches.client.ignored_options import check_entry, extra_keys
 from coordination.caches.client.keys import base_prefix
-from coordination.caches.client.options import UNKNOWN_ALIAS_PATH, CacheOptions, parse_options
+from coordination.caches.client.options import (
+    DJANGO_REDIS_KEYS,
+    KEYS,
+    UNKNOWN_ALIAS_PATH,
+    CacheOptions,
+    parse_options,
+)
 from coordination.caches.client.serialization import is_unreadable
 from coordination.caches.client.tiers import Tiers
 from coordination.caches.client.unsupported_django_redis import missing_attribute, reject_client
@@ -353,10 +360,15 @@ def get_tiers(location: str, params: Mapping[str, Any], *, tiers_class: type[Tie
     VERSION does not affect the result. Raises ImproperlyConfigured if the settings are invalid.
     """
     identity = repr((tiers_class, location, cache_name(params), params.get("OPTIONS")))
-    if identity in _tiers:
+    if identity in _tiers and not extra_keys(params):
         return _tiers[identity]
     path = _settings_path(location, params)
     try:
+        check_entry(
+            params, (*KEYS, *DJANGO_REDIS_KEYS, *tiers_class.OPTIONS, "IGNORE_EXCEPTIONS"), path
+        )
+        if identity in _tiers:
+            return _tiers[identity]
         raw = params.get("OPTIONS") or {}
         connection = _parse_connection(location, raw, path)
         options = parse_options(

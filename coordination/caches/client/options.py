@@ -6,13 +6,13 @@ from difflib import get_close_matches
 from enum import StrEnum
 from typing import Any
 
+from coordination.caches.client.ignored_options import check_options
 from coordination.caches.core.types import NotifyMode, OnStale
 from coordination.connections.redis.cache_settings import CONNECTION_OPTIONS
 from coordination.connections.redis.store import CONNECT_MS, DEADLINE_MS
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.validators import (
     SettingsError,
-    as_flag,
     as_number,
     choice,
     count,
@@ -23,7 +23,6 @@ from coordination.kernel.settings.validators import (
     is_blank,
     is_none,
     optional,
-    shape,
     table,
 )
 from coordination.kernel.suggestions import unknown_message
@@ -37,10 +36,8 @@ VALUE_BYTES_MAX = 64 * 1024 * 1024
 LEASE_S = 10.0
 PICKLE = "coordination.caches.codec.PickleSerializer"
 KEYS = (
-    *("MAX_STALENESS", "ON_STALE", "L1", "COPY", "NOTIFY", "SERIALIZER", "COMPRESSOR"),
+    *("MAX_STALENESS", "ON_STALE", "L1", "NOTIFY", "SERIALIZER", "COMPRESSOR"),
     *("VALUE_BYTES_MAX", "CONNECT", "DEADLINE", "PROTOCOL", "LEASE", "SERVE_STALE_FOR"),
-    # Options of Django's BaseCache.
-    *("MAX_ENTRIES", "CULL_FREQUENCY"),
 )
 L1_KEYS = ("MAX_ENTRIES", "MAX_BYTES")
 _DJANGO_REDIS_FLAGS = ("IGNORE_EXCEPTIONS", "CLOSE_CONNECTION")
@@ -56,15 +53,6 @@ _CLIENT_ALTERNATIVES = {
 }
 
 
-class CopyMode(StrEnum):
-    """Whether reads from process memory each get a new object or share one (`OPTIONS["COPY"]`)."""
-
-    PICKLE = "pickle"
-    """Each read returns a newly deserialized object, which the caller may mutate."""
-    FROZEN = "frozen"
-    """The same object on every read, which callers must not mutate."""
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CacheOptions:
     """The parsed OPTIONS of one cache."""
@@ -72,10 +60,9 @@ class CacheOptions:
     max_staleness_ms: int
     on_stale: OnStale
     near: bool
-    """Whether processes keep local copies (`L1`)."""
+    """Whether processes keep local copies, which they do unless MAX_STALENESS is 0."""
     entries_max: int
     bytes_max: int
-    copy: CopyMode
     notify: NotifyMode
     serializer: str
     compressor: str | None
@@ -118,23 +105,18 @@ def parse_options(
     _check_client(options.get("CLIENT_CLASS"), where)
     limits = connection or {}
     pickler = _DJANGO_REDIS_PICKLE if "PICKLE_VERSION" in options else PICKLE
-    near, sizes = _local_copies(options, where)
+    max_staleness_ms = duration(options, "MAX_STALENESS", MAX_STALENESS_S, where, zero=True)
+    sizes = table(optional(options, "L1", {}), f"{where}['L1']", L1_KEYS)
     protocol = as_number(optional(options, "PROTOCOL", limits.get("protocol", 2)))
     if protocol not in (2, 3):
         raise SettingsError(f"{where}['PROTOCOL'] must be 2 or 3, not {short_repr(protocol)}.")
     is_compressed = options.get("COMPRESSOR") and not is_none(options["COMPRESSOR"])
-    return CacheOptions(
-        max_staleness_ms=_max_staleness_ms(options, where) or round(MAX_STALENESS_S * 1000),
+    parsed = CacheOptions(
+        max_staleness_ms=max_staleness_ms or round(MAX_STALENESS_S * 1000),
         on_stale=parse_choice(OnStale, options, "ON_STALE", OnStale.BYPASS, where),
-        near=near,
-        entries_max=count(
-            sizes,
-            "MAX_ENTRIES",
-            count(options, "MAX_ENTRIES", ENTRIES_MAX, where),
-            f"{where}['L1']",
-        ),
+        near=max_staleness_ms > 0,
+        entries_max=count(sizes, "MAX_ENTRIES", ENTRIES_MAX, f"{where}['L1']"),
         bytes_max=count(sizes, "MAX_BYTES", BYTES_MAX, f"{where}['L1']"),
-        copy=parse_choice(CopyMode, options, "COPY", CopyMode.PICKLE, where),
         notify=parse_choice(NotifyMode, options, "NOTIFY", NotifyMode.AUTO, where),
         serializer=dotted_path(options, "SERIALIZER", pickler, where),
         compressor=dotted_path(options, "COMPRESSOR", None, where) if is_compressed else None,
@@ -151,28 +133,24 @@ def parse_options(
         raw=options,
         connection_objects=limits.get("objects"),
     )
+    if not parsed.near:
+        _check_needs_no_copies(parsed, where)
+    return parsed
 
 
-def _max_staleness_ms(options: Mapping[str, object], where: str) -> int:
-    return duration(options, "MAX_STALENESS", MAX_STALENESS_S, where, zero=True)
-
-
-def _local_copies(options: Mapping[str, object], where: str) -> tuple[bool, Mapping[str, object]]:
-    """Parse the option `L1`, which configures each process's in-memory copies of values.
-
-    Return whether the copies are enabled, and the dict of their size limits.
-    """
-    # A copy can always be a little stale, so a bound of 0 turns copies off.
-    may_be_stale = _max_staleness_ms(options, where) > 0
-    near = as_flag(optional(options, "L1", may_be_stale))
-    if not isinstance(near, bool | Mapping):
-        raise SettingsError(f"{where}['L1'] must be True, False or a dict, not {shape(near)}.")
-    if near and not may_be_stale:
-        raise SettingsError(
-            f"{where}['MAX_STALENESS'] is 0, which allows no local copies of values in a process's "
-            "memory, but the option 'L1' enables such copies. Remove one of the two options."
-        )
-    return bool(near), {} if isinstance(near, bool) else table(near, f"{where}['L1']", L1_KEYS)
+def _check_needs_no_copies(options: CacheOptions, where: str) -> None:
+    """Reject the options that act only on local copies, in a cache that keeps none."""
+    uses_copies = {
+        "L1": bool(options.raw.get("L1")),
+        "ON_STALE": options.on_stale is OnStale.SERVE,
+        "SERVE_STALE_FOR": options.serve_stale_ms > 0,
+    }
+    for key, is_set in uses_copies.items():
+        if is_set:
+            raise SettingsError(
+                f"{where}['MAX_STALENESS'] is 0, which allows no local copies of values, so "
+                f"{key!r} would be ignored. Remove one of the two options."
+            )
 
 
 def format_of(options: CacheOptions) -> tuple[str, str | None]:
@@ -197,6 +175,7 @@ def _validate_keys(raw: object, where: str, known: Sequence[str]) -> Mapping[str
         for key, value in fold_keys(raw, known, where).items()
         if key not in known or key in CONNECTION_OPTIONS or not is_blank(value)
     }
+    check_options(options, known, where)
     # As in django-redis, a project's own serializer or compressor may have options of its own.
     has_own_codec = any(
         not str(options.get(key) or PICKLE).strip().startswith(("django_redis.", "coordination."))

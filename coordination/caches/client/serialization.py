@@ -60,20 +60,15 @@ class Codec:
         *,
         serializer: Serializer,
         compressor: Compressor | None,
-        frozen: bool,
         bytes_max: int,
     ) -> None:
         """Set up the codec with a serializer, an optional compressor and a size limit for stored
         values.
-
-        With `frozen`, all reads of a local copy return the same object, which callers must never
-        mutate.
         """
         self.copy: Callable[[bytes], Any] = serializer.loads
         """Deserializes the payload of a local copy into a new object."""
         self._serializer = serializer
         self._compressor = compressor
-        self._frozen = frozen
         self._bytes_max = bytes_max
 
     def encode(self, value: Any, key: bytes, *, display_key: object) -> tuple[bytes, bytes]:
@@ -142,9 +137,9 @@ class Codec:
         """Return the bytes that a local copy keeps so that each read can deserialize its own
         object.
 
-        Return None if readers can share `value`, because it is immutable or COPY is "frozen".
+        Return None if readers can share `value`, because it is immutable.
         """
-        shared = self._frozen or type(value) in IMMUTABLE or isinstance(value, int)
+        shared = type(value) in IMMUTABLE or isinstance(value, int)
         return None if shared else serialized
 
     def _decompressed(self, stored: bytes) -> bytes:

@@ -16,7 +16,7 @@ from coordination import runtime
 from coordination.caches.client.consistency_levels import ReadContext, request_writes
 from coordination.caches.client.near_cache import NearCache
 from coordination.caches.client.notification_listener import ChangeListener
-from coordination.caches.client.options import CacheOptions, CopyMode
+from coordination.caches.client.options import CacheOptions
 from coordination.caches.client.serialization import DIGITS_BITS_MAX, Codec, load_codec_class
 from coordination.caches.core.partial_writes import after_write
 from coordination.caches.core.types import (
@@ -100,7 +100,6 @@ class Tiers:
             compressor=load_codec_class(options.compressor, options.raw, what="COMPRESSOR")
             if options.compressor
             else None,
-            frozen=options.copy is CopyMode.FROZEN,
             bytes_max=options.value_bytes_max,
         )
         self.values = self.make_value_store(store)
@@ -194,20 +193,12 @@ class Tiers:
         If Redis does not respond, the option ON_STALE decides whether to raise StoreUnavailable or
         to return the outdated local copies in `stale`.
         """
-        on_stale = self.options.on_stale
-        if on_stale is OnStale.RAISE and self.listener.is_probe_overdue(self.max_staleness_s):
-            raise StoreUnavailable(
-                f"Cache {self.name}: its local copies may be stale, because Redis has not "
-                f"answered a ping for {self.max_staleness_s} s. The read fails because "
-                "ON_STALE is 'raise'.",
-                store=self.values.alias,
-            )
         try:
             found = self.fetch(keys)
         except DecryptionFailed:
             raise  # not an outage
         except CoordinationError as error:
-            if len(stale) == len(keys) and on_stale is OnStale.SERVE:
+            if len(stale) == len(keys) and self.options.on_stale is OnStale.SERVE:
                 return dict(stale)
             if isinstance(error, StoreUnavailable):
                 raise

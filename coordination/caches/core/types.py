@@ -26,11 +26,6 @@ class OnStale(StrEnum):
     """Read from Redis, and raise if Redis does not respond."""
     SERVE = "serve"
     """Read from Redis, and return the stale copy if Redis does not respond."""
-    RAISE = "raise"
-    """Read from Redis, and raise StoreUnavailable if it does not respond or seems to be down.
-
-    To fail fast, Redis is not tried while a ping has gone unanswered for more than MAX_STALENESS.
-    """
 
 
 class ReadLevel(StrEnum):

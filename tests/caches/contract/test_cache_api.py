@@ -29,7 +29,7 @@ class Unpicklable:
 
 
 def test_a_value_is_read_as_it_was_written(make: Make) -> None:
-    here, elsewhere = make(), make(options={"L1": False})
+    here, elsewhere = make(), make(options={"MAX_STALENESS": 0})
     values = (
         *(
             0,
@@ -171,7 +171,7 @@ def test_many_methods(cache: CoherentCache) -> None:
 
 @pytest.mark.slow
 def test_large_batches_get_a_deadline_per_page(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    cache = make(options={"DEADLINE": 30, "L1": False})
+    cache = make(options={"DEADLINE": 30, "MAX_STALENESS": 0})
     values = {f"key-{n}": n for n in range(3 * PAGE + 1)}
     send, commands_by_deadline = RedisServer.send, Counter()
 

@@ -27,7 +27,7 @@ def test_unpicklable_value_raises_pickles_error_and_ours(cache, kind):
 
 def test_get_many_keeps_the_order_of_local_and_remote_keys(make):
     cache = make(options={"MAX_STALENESS": 30})
-    make(options={"L1": False}).set_many({"a": 1, "c": 3})
+    make(options={"MAX_STALENESS": 0}).set_many({"a": 1, "c": 3})
     cache.set("b", 2)
     until(lambda: cache.get("b") and cache.tiers.local_copy(cache.name_of("b")))
 

@@ -52,7 +52,7 @@ def test_value_is_in_redis_and_notifications_only_without_encryption(
         dump += [store.call("XRANGE", key, "-", "+") for key in page]
     found = [MARKER in repr(message), MARKER in repr(dump), "n47114711" in repr(dump)]
     assert found == [not keys] * 3
-    other = make(options={"L1": False})
+    other = make(options={"MAX_STALENESS": 0})
     assert other.get_many(["many", "computed", "added"]) == dict.fromkeys(
         ["many", "computed", "added"], MARKER
     )
@@ -73,7 +73,7 @@ def test_notification_updates_a_local_copy(make: Make, use_keys: UseKeys, backen
 
 
 def test_limit_applies_to_the_clear_compressed_value(make: Make, use_keys: UseKeys) -> None:
-    options = {"COMPRESSOR": "django_redis.compressors.zlib.ZlibCompressor", "L1": False}
+    options = {"COMPRESSOR": "django_redis.compressors.zlib.ZlibCompressor", "MAX_STALENESS": 0}
     cache = make(options=options)
     cache.set("k", "x" * 100_000)
     use_keys("a")
@@ -89,7 +89,7 @@ def test_missing_key_is_an_error_and_keeps_the_value(
     make: Make, use_keys: UseKeys, backend: str
 ) -> None:
     ignoring = {"IGNORE_EXCEPTIONS": True} if backend == "WriteNotifyCache" else {}
-    cache = make(options={"L1": False, **ignoring})
+    cache = make(options={"MAX_STALENESS": 0, **ignoring})
     use_keys("a")
     cache.set("k", 1)
     use_keys()
@@ -105,7 +105,7 @@ def test_value_copied_from_another_key_is_recomputed_unless_it_is_write_back(
     make: Make, use_keys: UseKeys, backend: str
 ) -> None:
     use_keys("a")
-    cache = make(options={"L1": False})
+    cache = make(options={"MAX_STALENESS": 0})
     cache.set("admin", "yes")
     cache.tiers.values.store.call("COPY", redis_key(cache, "admin"), redis_key(cache, "guest"))
     with pytest.raises(DecryptionFailed):
@@ -136,7 +136,7 @@ def test_rotation_under_load_loses_nothing(
     make: Make, use_keys: UseKeys, backend: str, settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(redis_scan, "SCAN_COUNT", 100)
-    cache = make(options={"L1": False})
+    cache = make(options={"MAX_STALENESS": 0})
     locations = value_locations(settings, backend, cache)
     cache.set("clear", MARKER, 600)
     use_keys("a", "b")
@@ -164,7 +164,7 @@ def test_rotation_under_load_loses_nothing(
 def test_rewrite_leaves_a_concurrent_write_and_an_unreadable_value(
     make: Make, use_keys: UseKeys, backend: str, settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cache = make(options={"L1": False})
+    cache = make(options={"MAX_STALENESS": 0})
     locations = value_locations(settings, backend, cache)
     use_keys("lost")
     cache.set("unreadable", 1)

@@ -65,7 +65,7 @@ def test_a_thousand_callers_in_four_processes_compute_once(make: Make, tmp_path:
 
 
 def test_threads_that_miss_a_value_compute_it_once(make: Make, tmp_path: Path) -> None:
-    here, elsewhere = make(), make(options={"L1": False})
+    here, elsewhere = make(), make(options={"MAX_STALENESS": 0})
     expire(here)
     calls = tmp_path / "calls"
     with ThreadPoolExecutor(20) as threads:
@@ -124,7 +124,7 @@ def test_error_reaches_waiters_and_the_next_call_retries(
 
 @pytest.mark.parametrize("change", ["delete", "clear", "set", "set for a moment"])
 def test_result_is_not_stored_after_a_concurrent_change(make: Make, change: str) -> None:
-    cache, other = make(), make(options={"L1": False})
+    cache, other = make(), make(options={"MAX_STALENESS": 0})
 
     def compute() -> str:
         if change == "set":
@@ -144,7 +144,7 @@ def test_result_is_not_stored_after_a_concurrent_change(make: Make, change: str)
 
 
 def test_unserializable_result_releases_the_lease(make: Make) -> None:
-    cache, elsewhere = make(options={"LEASE": 40}), make(options={"L1": False})
+    cache, elsewhere = make(options={"LEASE": 40}), make(options={"MAX_STALENESS": 0})
     with pytest.raises(InvalidArgument, match="cannot be stored"):
         cache.get_or_set("key", threading.Lock)
     with ThreadPoolExecutor(1) as threads:
@@ -242,7 +242,7 @@ async def test_cancelled_computation_releases_the_lease(cache: CoherentCache) ->
 async def test_cancellation_during_the_lease_request_releases_the_lease(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cache, elsewhere = make(options={"LEASE": 40}), make(options={"L1": False})
+    cache, elsewhere = make(options={"LEASE": 40}), make(options={"MAX_STALENESS": 0})
     leases, taken, go_on = cache.tiers.leases, threading.Event(), threading.Event()
     take = leases.acquire
 

@@ -17,9 +17,7 @@ __all__ = ["tls_url"]
 pytestmark = ON_BOTH_SERVERS
 
 
-@pytest.mark.parametrize(
-    "options", [{"MAX_ENTRIES": 30}, {"L1": {"MAX_ENTRIES": 30}}, {"L1": {"MAX_BYTES": 30 * 1350}}]
-)
+@pytest.mark.parametrize("options", [{"L1": {"MAX_ENTRIES": 30}}, {"L1": {"MAX_BYTES": 30 * 1350}}])
 def test_full_near_cache_evicts_copies_but_not_values(make: Make, options: dict[str, Any]) -> None:
     cache = make(options=options)
     keys = [f"key-{number}" for number in range(50)]
@@ -31,8 +29,8 @@ def test_full_near_cache_evicts_copies_but_not_values(make: Make, options: dict[
     assert 0 < len(cache.tiers.near.copies) <= 30
 
 
-def test_no_copies_are_kept_with_l1_disabled(make: Make) -> None:
-    cache = make(options={"L1": False})
+def test_no_copies_are_kept_with_a_staleness_bound_of_zero(make: Make) -> None:
+    cache = make(options={"MAX_STALENESS": 0})
     cache.set("key", 1)
     assert cache.get("key") == 1
     assert not cache.tiers.near.copies

@@ -7,7 +7,7 @@ from coordination.caches.core.types import NEVER
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from tests.support.caches.backends import Make, is_copied
 from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
+from tests.support.waiting import BEFORE_EXPIRY_S, until
 
 __all__ = ["own_redis"]
 
@@ -39,36 +39,6 @@ def test_serve_returns_the_stale_copy_while_redis_is_down(
     assert cache.get("key") == 1
     with pytest.raises(StoreUnavailable):
         cache.get("another")
-
-
-@pytest.mark.slow
-def test_raise_fails_fast_during_an_outage_but_not_after_idling(
-    make: Make, own_redis: OwnRedis
-) -> None:
-    cache = make(at=own_redis.url, options={"ON_STALE": "raise", "DEADLINE": 0.3})
-    for _ in range(2):
-        copied(cache)
-        pass_time(0.3)  # until the copies are old
-        assert cache.get("key") == 1
-
-    own_redis.freeze()
-
-    def fails_at_once() -> bool:
-        try:
-            return cache.get("key") != 1
-        except StoreUnavailable as error:
-            return "ON_STALE" in str(error)
-
-    until(fails_at_once, "it fails without a call")
-    own_redis.thaw()
-
-    def is_read() -> bool:
-        try:
-            return cache.get("key") == 1
-        except StoreUnavailable:
-            return False
-
-    until(is_read, "it is read again")
 
 
 @pytest.mark.slow

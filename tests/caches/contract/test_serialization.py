@@ -25,7 +25,7 @@ class Size(IntEnum):
 )
 def test_serializers(make: Make, serializer: str) -> None:
     options = {"SERIALIZER": f"django_redis.serializers.{serializer}"}
-    here, elsewhere = make(options=options), make(options=options | {"L1": False})
+    here, elsewhere = make(options=options), make(options=options | {"MAX_STALENESS": 0})
     for value in (*PLAIN, LONG, Size.FORTY_NINE):
         here.set("key", value)
         for cache in (here, elsewhere):
@@ -50,7 +50,7 @@ def test_compressors(make: Make, compressor: str) -> None:
     if compressor.startswith("gzip"):
         pytest.importorskip("django_redis.compressors.gzip", reason="django-redis 5.4 lacks it")
     options = {"COMPRESSOR": f"django_redis.compressors.{compressor}"}
-    here, elsewhere = make(options=options), make(options=options | {"L1": False})
+    here, elsewhere = make(options=options), make(options=options | {"MAX_STALENESS": 0})
     for value in (*PLAIN, LONG, b"\x00" * 5000):
         here.set("key", value)
         assert here.get("key", "nothing") == value
@@ -79,7 +79,7 @@ def test_float_that_ends_in_digit_bytes_is_not_treated_as_an_integer(make: Make)
 def test_undeserializable_value_names_its_key_or_is_recomputed(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    here, elsewhere = make(), make(options={"L1": False})
+    here, elsewhere = make(), make(options={"MAX_STALENESS": 0})
     here.set("sizes", [Size.FORTY_NINE])
     monkeypatch.delattr(f"{__name__}.Size")  # as after a deployment
     with pytest.raises(AttributeError, match="Size") as error:
@@ -97,7 +97,7 @@ def test_undeserializable_value_names_its_key_or_is_recomputed(
 def test_calls_that_do_not_need_the_old_value_survive_a_moved_class(
     make: Make, monkeypatch: pytest.MonkeyPatch, is_async: bool
 ) -> None:
-    cache = make(options={"L1": False})
+    cache = make(options={"MAX_STALENESS": 0})
     cache.set("sizes", [Size.FORTY_NINE])
     monkeypatch.delattr(f"{__name__}.Size")
 

@@ -7,6 +7,7 @@ import pytest
 from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
+from django_redis.serializers.json import JSONSerializer
 from pytest_django import Settings
 
 from coordination.caches.backends.coherent import CoherentCache
@@ -20,12 +21,10 @@ WRONG: list[tuple[dict[str, Any], str]] = [
     ({"MAX_STALENESS": -1}, r"\['MAX_STALENESS'\].* -1"),
     ({"MAX_STALENESS": "1s"}, r"\['MAX_STALENESS'\].*'1s'"),
     ({"ON_STALE": "serv"}, r"\['ON_STALE'\]: Unknown choice 'serv'\. Did you mean 'serve'\?"),
-    ({"COPY": True}, r"\['COPY'\]: Unknown choice True\. Known: 'frozen', 'pickle'"),
     ({"NOTIFY": "all"}, r"\['NOTIFY'\]: Unknown choice 'all'"),
     ({"L1": {"MAX_ENTRY": 5}}, r"\['L1'\]: Unknown key 'MAX_ENTRY'\. Did you mean 'MAX_ENTRIES'"),
     ({"L1": {"MAX_BYTES": 0}}, r"\['L1'\]\['MAX_BYTES'\] must be an int of at least 1, not 0"),
-    ({"L1": 3}, r"\['L1'\] must be True, False or a dict, not 3"),
-    ({"MAX_ENTRIES": "many"}, r"\['MAX_ENTRIES'\] must be an int of at least 1, not 'many'"),
+    ({"L1": 3}, r"\['L1'\] must be a dict, not 3"),
     ({"VALUE_BYTES_MAX": 1.5}, r"\['VALUE_BYTES_MAX'\] must be an int"),
     ({"DEADLINE": 0}, r"\['DEADLINE'\]"),
     ({"PROTOCOL": 4}, r"\['PROTOCOL'\] must be 2 or 3, not 4"),
@@ -40,6 +39,50 @@ def test_invalid_option_is_rejected_with_its_value_and_rule(
 ) -> None:
     with pytest.raises(ImproperlyConfigured, match=rule):
         create_backend(entry(backend, **options)).get("key")
+
+
+class OwnSerializer(JSONSerializer):
+    """A project's own serializer, which may have options of its own."""
+
+
+IGNORED: list[tuple[dict[str, Any], str]] = [
+    ({"ON_STALE": " Raise"}, 'Write "ON_STALE": "bypass"'),
+    ({"L1": False}, 'Write "MAX_STALENESS": 0'),
+    ({"l1": "off", "MAX_STALENESS": 5}, 'Write "MAX_STALENESS": 0'),
+    ({"L1": True}, "Remove it"),
+    ({"max_entries": "300"}, 'write "L1": {"MAX_ENTRIES": 300}'),
+    ({"COPY": "frozen"}, "Remove it"),
+    ({"CULL_FREQUENCY": 3}, "Remove it"),
+    ({"KEY_PREFIX": "a"}, "Move it out of 'OPTIONS'"),
+    ({"db": 3}, "CONNECTION_POOL_KWARGS"),
+    ({"REDIS_CLIENT_KWARGS": {"ssl": True}}, "Move 'ssl' to 'CONNECTION_POOL_KWARGS'"),
+    ({"SENTINEL_KWARGS": {"password": "secret"}}, "without 'SENTINELS'"),
+    ({"MAX_STALENESS": 0, "L1": {"MAX_BYTES": 9}}, "allows no local copies"),
+    ({"MAX_STALENESS": 0, "ON_STALE": "serve"}, "allows no local copies"),
+    ({"MAX_STALENESS": 0, "SERVE_STALE_FOR": 5}, "allows no local copies"),
+]
+
+
+@pytest.mark.core
+@pytest.mark.parametrize(("options", "fix"), IGNORED)
+def test_option_without_effect_is_an_error_that_gives_the_fix(settings, options, fix):
+    for serializer in ({}, {"SERIALIZER": f"{__name__}.OwnSerializer"}):
+        cache = entry("WriteNotifyCache", **options, **serializer)
+        ((code, message),) = check_messages(settings, default=cache)
+        assert (code, fix in message, "secret" in message) == ("concord.E050", True, False)
+
+
+def test_option_of_another_backend_is_not_taken_for_the_serializers(settings):
+    cache = entry("WriteNotifyCache", SERIALIZER=f"{__name__}.OwnSerializer", SOURCE="a.Source")
+    ((_, message),) = check_messages(settings, default=cache)
+    assert "Only WriteBackCache" in message
+
+
+@pytest.mark.parametrize("key", ["MAX_STALENESS", "password", "max_entries", "key_prefix"])
+def test_misplaced_key_is_an_error_also_in_a_process_that_runs_no_checks(backend, key):
+    create_backend(entry(backend))  # another alias, with the same OPTIONS
+    with pytest.raises(ImproperlyConfigured, match=key):
+        create_backend(entry(backend) | {key: "1"}).get("key")
 
 
 @pytest.mark.parametrize(
@@ -97,7 +140,7 @@ def test_sessions_without_the_middleware_get_a_warning(backend: str, settings: S
     ((code, message),) = check_messages(settings, default=entry(backend))
     assert code == "concord.W053"
     assert message.startswith("Sessions are in CACHES['default']")
-    assert not check_messages(settings, default=entry(backend, L1=False))
+    assert not check_messages(settings, default=entry(backend, MAX_STALENESS=0))
     settings.MIDDLEWARE = ["coordination.caches.read_your_writes", *settings.MIDDLEWARE]
     assert not check_messages(settings, default=entry(backend))
 

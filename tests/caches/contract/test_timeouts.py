@@ -14,7 +14,7 @@ pytestmark = ON_BOTH_SERVERS
 
 
 def test_value_expires_after_its_timeout(make: Make) -> None:
-    cache, elsewhere = make(), make(options={"L1": False})
+    cache, elsewhere = make(), make(options={"MAX_STALENESS": 0})
     cache.set("set", 1, SOON)
     cache.add("added", 1, SOON)
     cache.set_many({"many": 1}, SOON)
@@ -71,7 +71,7 @@ def test_touch_sets_a_new_expiry(cache: CoherentCache) -> None:
 
 
 def test_touch_updates_the_expiry_of_other_processes_copies(make: Make) -> None:
-    here, elsewhere = make(), make(options={"L1": False})
+    here, elsewhere = make(), make(options={"MAX_STALENESS": 0})
     here.set("key", 1)
     elsewhere.touch("key", SOON)
     until(lambda: not here.has_key("key"), "it ends")

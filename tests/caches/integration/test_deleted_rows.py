@@ -18,7 +18,7 @@ KEY = "stock:1"
 def cache(open_cache):
     """A cache that has loaded an existing row."""
     Product.objects.create(id=1, stock=3)
-    cache = open_cache(Stocks, L1=False)
+    cache = open_cache(Stocks, MAX_STALENESS=0)
     assert cache.get(KEY) == 3
     return cache
 

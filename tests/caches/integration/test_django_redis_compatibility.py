@@ -339,7 +339,7 @@ class ShortAware:
 
 
 def test_own_compressor_gets_its_options_and_works_on_read(make):
-    options = {"COMPRESSOR": f"{__name__}.ShortAware", "COMPRESS_FROM": 50, "L1": False}
+    options = {"COMPRESSOR": f"{__name__}.ShortAware", "COMPRESS_FROM": 50, "MAX_STALENESS": 0}
     cache, values = make(options=options), {"short": "x", "long": "x" * 500}
 
     cache.set_many(values)

@@ -31,7 +31,7 @@ def locations(settings, cache) -> list:
 def test_change_without_its_key_waits_in_the_journal(
     open_cache: Open, use_keys: UseKeys, caplog: pytest.LogCaptureFixture
 ) -> None:
-    cache = open_cache(L1=False)
+    cache = open_cache(MAX_STALENESS=0)
     use_keys("a")
     cache.set("product:1", row(name="first"))
     cache.set("product:1", row(name=MARKER))

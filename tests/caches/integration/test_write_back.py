@@ -174,7 +174,7 @@ def test_rows_in_sqlite_are_written_and_compared_too(
 
 def test_missing_key_is_loaded_from_the_source_once(open_cache: Open) -> None:
     Product.objects.create(id=1, name="there", stock=3)
-    cache = open_cache(L1=False)
+    cache = open_cache(MAX_STALENESS=0)
 
     assert cache.get("product:1")["name"] == "there"
     Product.objects.update(name="changed since")
@@ -203,7 +203,7 @@ def test_unflushed_change_is_read_from_the_journal(
 ) -> None:
     Product.objects.create(id=1, name="a", stock=3)
     Product.objects.create(id=2, name="a", stock=3)
-    cache = open_cache("tests.support.shop.sources.Stocks", L1=False)
+    cache = open_cache("tests.support.shop.sources.Stocks", MAX_STALENESS=0)
     cache.set("stock:1", 4)
     cache.delete("stock:2")
 
@@ -214,7 +214,7 @@ def test_unflushed_change_is_read_from_the_journal(
 
 
 def test_clear_and_expiry_keep_the_journal(open_cache: Open) -> None:
-    cache = open_cache("tests.support.shop.sources.Stocks", L1=False)
+    cache = open_cache("tests.support.shop.sources.Stocks", MAX_STALENESS=0)
     Product.objects.create(id=1, name="a")
     Product.objects.create(id=2, name="a")
     cache.set("stock:1", 4)
@@ -229,7 +229,7 @@ def test_clear_and_expiry_keep_the_journal(open_cache: Open) -> None:
 def test_value_loaded_before_a_write_is_not_cached_after_it(open_cache: Open) -> None:
     """A write and its flush happen between the load and the cache fill."""
     Product.objects.create(id=1, name="a", stock=3)
-    cache = open_cache("tests.support.shop.sources.Stocks", L1=False)
+    cache = open_cache("tests.support.shop.sources.Stocks", MAX_STALENESS=0)
     source_adapter = cache.tiers.source_adapter
     load = source_adapter.load
     overtaken = []
@@ -353,7 +353,7 @@ def test_slow_database_makes_the_outcome_unknown(open_cache: Open) -> None:
 
 
 def test_write_during_a_flush_stays_in_the_journal(open_cache: Open) -> None:
-    cache = open_cache("tests.support.shop.sources.Stocks", L1=False)
+    cache = open_cache("tests.support.shop.sources.Stocks", MAX_STALENESS=0)
     cache.set("stock:1", 1)
     source_adapter = cache.tiers.source_adapter
     write, written = source_adapter.write, []

@@ -33,7 +33,6 @@ CACHE_OPTIONS = {
     "All backends": cache_options.KEYS,
     "ON_STALE": OnStale,
     "L1": cache_options.L1_KEYS,
-    "COPY": cache_options.CopyMode,
     "NOTIFY": NotifyMode,
     "WriteBackCache": write_back.WRITE_BACK_KEYS,
     "DURABILITY": write_back.Durability,

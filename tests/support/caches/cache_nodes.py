@@ -24,7 +24,7 @@ def node(location: str) -> Iterator[Node]:
 
     def new(*, location: str = location, **options: object) -> WriteMigrateCache:
         # Different options give it separate tiers, like another process.
-        given = {"MAX_ENTRIES": 1000 + len(made), **options}
+        given = {"L1": {"MAX_ENTRIES": 1000 + len(made)}, **options}
         cache = WriteMigrateCache(location, {"KEY_PREFIX": prefix, "OPTIONS": given})
         made.append(cache)
         cache.get("nothing")

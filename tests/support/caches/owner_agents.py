@@ -49,7 +49,7 @@ class MigratingCacheSettings:
 
     def open(self) -> WriteMigrateCache:
         """Open the cache as a new node that can own keys."""
-        options = {"OWNER_LEASE": 0.6, "MAX_ENTRIES": 1000 + os.getpid()}
+        options = {"OWNER_LEASE": 0.6, "L1": {"MAX_ENTRIES": 1000 + os.getpid()}}
         cache = WriteMigrateCache(self.location, {"KEY_PREFIX": self.prefix, "OPTIONS": options})
         cache.get("nothing")
         cache.set("something", 1)

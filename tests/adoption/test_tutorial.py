@@ -148,9 +148,10 @@ def signed_in(reader, chromium, path="/concord/transactions/", indicator="Live")
         page.on("pageerror", lambda error: problems.append(error.stack))
         page.on("console", lambda each: each.type == "error" and problems.append(each.text))
         page.goto(path)
-        page.get_by_label("Username").fill("admin")
-        page.get_by_label("Password").fill("tutorial")
-        page.get_by_role("button", name="Log in").click()
+        # The admin's form and the dashboard's have the same ids.
+        page.fill("#id_username", "admin")
+        page.fill("#id_password", "tutorial")
+        page.press("#id_password", "Enter")
         expect(page.locator("#live b")).to_have_text(indicator, timeout=WAIT_S * 1000)
         yield page
         browser.close()

@@ -32,7 +32,7 @@ _CELERYS_HEADERS: Final = frozenset(
 type FindParameters = Callable[[str], Parameters | None]
 
 
-class TaskCall(NamedTuple):
+class CanvasCall(NamedTuple):
     """A decoded message, or a running task's request."""
 
     name: str
@@ -51,14 +51,15 @@ class MaskedArguments(NamedTuple):
     found: SecretFinder
 
 
-def mask(call: TaskCall, find_parameters: FindParameters) -> MaskedArguments:
+def mask(call: CanvasCall, find_parameters: FindParameters) -> MaskedArguments:
     """Mask a call's arguments. Its successors and headers count for what is `found`."""
     canvas = _CanvasMasker(find_parameters)
     args, kwargs, _successors = canvas.mask_call(call, shifts=(0,), depth=0)
-    return MaskedArguments(*canvas.finder.masked([args, kwargs]), canvas.finder)
+    args, kwargs = canvas.finder.masked([args, kwargs])
+    return MaskedArguments(args, kwargs, canvas.finder)
 
 
-def find(call: TaskCall, find_parameters: FindParameters) -> SecretFinder:
+def find(call: CanvasCall, find_parameters: FindParameters) -> SecretFinder:
     """Return what is hidden in a call, its successors and its headers."""
     canvas = _CanvasMasker(find_parameters)
     canvas.mask_call(call, shifts=(0,), depth=0)
@@ -131,7 +132,7 @@ class _CanvasMasker:
         self._find_parameters = find_parameters
         self._open: set[int] = set()
 
-    def mask_call(self, call: TaskCall, *, shifts: Sequence[int], depth: int) -> list[Any]:
+    def mask_call(self, call: CanvasCall, *, shifts: Sequence[int], depth: int) -> list[Any]:
         """Return the call's args, kwargs and successors. Secret keys are yet to be masked."""
         finder = self.finder
         args = list(call.args or ())
@@ -189,8 +190,8 @@ class _CanvasMasker:
 
     def _container(self, value: Any, shifts: Sequence[int], depth: int) -> Any:
         match value:
-            case {"task": str(name), "args": [*args], "kwargs": {**kwargs}, "options": {**options}}:
-                call = TaskCall(name, args, kwargs, options, texts(options))
+            case {"task": str(name), "args": [*_], "kwargs": dict(), "options": dict(options)}:
+                call = CanvasCall(name, value["args"], value["kwargs"], options, texts(options))
                 own_shifts = (0,) if value.get("immutable") else shifts
                 args, kwargs, successors = self.mask_call(call, shifts=own_shifts, depth=depth + 1)
                 return {**value, "args": args, "kwargs": kwargs, "options": options | successors}

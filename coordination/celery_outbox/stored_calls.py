@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from celery import current_app
 
 from coordination.celery_outbox import hidden_arguments
-from coordination.celery_outbox.hidden_arguments import TaskCall
+from coordination.celery_outbox.hidden_arguments import CanvasCall
 from coordination.celery_outbox.outgoing import HAS_SECRETS_HEADER, PARAMETERS_HEADER
 from coordination.celery_support import application
 from coordination.connections import celery_calls, celery_task_locks
@@ -47,9 +47,9 @@ def read(name: str, message: EncodedMessage) -> StoredCall:
         return _undecoded(headers, partial(find_parameters, name))
     substitutes = hidden_arguments.substitutes(headers, call.typed)
 
-    def task_call(values: dict[str, Any]) -> TaskCall:
+    def task_call(values: dict[str, Any]) -> CanvasCall:
         options = {**call.options, "headers": headers}
-        return TaskCall(name, values["args"], values["kwargs"], options, substitutes)
+        return CanvasCall(name, values["args"], values["kwargs"], options, substitutes)
 
     args, kwargs, found = hidden_arguments.mask(task_call(call.plain), find_parameters)
     if call.typed != call.plain:  # an error quotes a value as the task has got it
@@ -63,7 +63,9 @@ def read(name: str, message: EncodedMessage) -> StoredCall:
     )
 
 
-def _undecoded(headers: dict[str, Any], find_parameters: Callable[[], Parameters | None]) -> StoredCall:
+def _undecoded(
+    headers: dict[str, Any], find_parameters: Callable[[], Parameters | None]
+) -> StoredCall:
     real = hidden_arguments.texts(headers)
     substituted = frozenset(headers.get(hidden_arguments.HEADER) or ())
     shown = {name: redact_text(text) for name, text in real.items()}

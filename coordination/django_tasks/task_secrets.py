@@ -29,7 +29,8 @@ def mask_call(call: Mapping[str, Any]) -> MaskedCall:
     if args and isinstance(args, list):  # a placeholder stands for what cannot be decrypted
         keywords = kwargs if isinstance(kwargs, dict) else ()
         args = finder.positional(args, _parameters(str(call.get("task"))), keywords=keywords)
-    return MaskedCall(*finder.masked([args, kwargs]), finder.secrets())
+    args, kwargs = finder.masked([args, kwargs])
+    return MaskedCall(args, kwargs, finder.secrets())
 
 
 def _decoded(stored: Any) -> Any:
@@ -52,7 +53,7 @@ def _parameters(path: str) -> Parameters | None:
             task = import_task(path.removesuffix(ENCODED))
         except InvalidTask:
             _unknown_paths().add(path)
-    return task and parameters_of(task.func, skipped=int(task.takes_context))
+    return None if task is None else parameters_of(task.func, skipped=int(task.takes_context))
 
 
 @conf.cached

@@ -7,7 +7,7 @@ from celery import signals
 from celery.app.amqp import AMQP
 
 from coordination.celery_outbox import hidden_arguments
-from coordination.celery_outbox.hidden_arguments import CELERYS_CHARS_MAX, OPTIONS, TaskCall
+from coordination.celery_outbox.hidden_arguments import CELERYS_CHARS_MAX, OPTIONS, CanvasCall
 from coordination.celery_outbox.message_runs import current_run
 from coordination.celery_outbox.outgoing import HAS_SECRETS_HEADER, PARAMETERS_HEADER, OutgoingTask
 
@@ -25,7 +25,7 @@ def add(task: OutgoingTask, options: Mapping[str, Any]) -> None:
     message = task.message
     if message.content_type != "application/json" or "compression" in message.headers:
         sent = {**options, "headers": message.headers}
-        call = TaskCall(task.name, options.get("args"), options.get("kwargs"), sent, substitutes)
+        call = CanvasCall(task.name, options.get("args"), options.get("kwargs"), sent, substitutes)
         try:
             notes[HAS_SECRETS_HEADER] = hidden_arguments.find(call, find_parameters).has_secrets
         except Exception:  # noqa: BLE001 - the project's objects must not fail the call

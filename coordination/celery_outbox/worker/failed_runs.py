@@ -7,7 +7,7 @@ from typing import Any
 
 from coordination import conf
 from coordination.celery_outbox import hidden_arguments, stored_failures
-from coordination.celery_outbox.hidden_arguments import TaskCall
+from coordination.celery_outbox.hidden_arguments import CanvasCall
 from coordination.celery_outbox.stored_failures import StoredFailure
 from coordination.connections import celery_calls, celery_results
 from coordination.security.encryption import for_logging
@@ -24,7 +24,9 @@ def describe(error: BaseException, task: Any, request: Mapping[str, Any], row_id
         substitutes = hidden_arguments.substitutes(request, request)
         # Celery merges the message's headers into the request.
         options = {**request, "headers": {**request, **(request.get("headers") or {})}}
-        call = TaskCall(task.name, request.get("args"), request.get("kwargs"), options, substitutes)
+        call = CanvasCall(
+            task.name, request.get("args"), request.get("kwargs"), options, substitutes
+        )
         found = hidden_arguments.find(call, hidden_arguments.registered_in(task.app))
         failure = StoredFailure(traceback_text(error), is_searched=True).without(found.secrets())
         return b64encode(stored_failures.to_column(failure, row_id)).decode()

@@ -213,7 +213,8 @@ class ClaimedMessages:
         for ending in endings:
             once = ending.once_record
             is_plain = ending.event is MessageEvent.END_RUN and not ending.failure
-            is_plain &= ending.state is not CeleryState.FAILED  # which may have secrets to remove
+            if ending.state is CeleryState.FAILED and conf.current().celery_failed_ttl_ms:
+                is_plain = False  # its payload may have secrets to remove
             if is_plain and (not once or once.using == ending.using):
                 records[str(ending.state)].append(_record(ending, _END_COLUMNS))
                 if once:

@@ -80,13 +80,13 @@ def test_batch_gives_each_row_its_own_values(outbox):
     outbox.send("ok", "bad", "next", "taken")
     for name in ("ok", "bad", "taken"):
         claimed().claim(claim_of(name))
-    endings = [ending_of("ok"), ending_of("bad", CeleryState.FAILED, error="KeyError")]
+    endings = [ending_of("ok"), ending_of("bad", CeleryState.RETRIED, error="KeyError")]
     claims = [replace(claim_of("next"), may_rerun=True), claim_of("taken", "second")]
 
     assert claimed().end_and_claim(endings, claims) == ({"ok", "bad"}, {"next": FIRST_RUN})
     assert set(rows().values_list("task_id", "state", "error", "owner", "may_rerun", "starts")) == {
         ("ok", "succeeded", "", "ok", False, 1),
-        ("bad", "failed", "KeyError", "bad", False, 1),
+        ("bad", "retried", "KeyError", "bad", False, 1),
         ("next", "running", "", "next", True, 1),
         ("taken", "running", "", "taken", False, 1),
     }

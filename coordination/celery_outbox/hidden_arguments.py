@@ -8,12 +8,11 @@ from typing import Any, Final, NamedTuple
 from celery.app.task import Context
 from celery.utils.saferepr import saferepr
 
+from coordination.celery_outbox.outgoing import SUBSTITUTES_HEADER
 from coordination.security.hidden_values import SecretFinder
 from coordination.security.parameters import Parameters, parameters_of
 from coordination.security.redaction import MASK
 
-HEADER: Final = "concord_reprs"
-"""The caller's substitutes, which a retry inherits. It is empty if the call has none."""
 OPTIONS: Final = {"args": "argsrepr", "kwargs": "kwargsrepr"}
 CELERYS_CHARS_MAX: Final = 1_024
 _PUNCTUATION: Final = re.compile(r" at 0x[0-9a-f]+|[()\[\],' ]")
@@ -100,19 +99,24 @@ def registered_in(app: Any) -> FindParameters:
 def texts(headers: Mapping[str, Any]) -> dict[str, str]:
     """Return the texts that a message has for its "args" and its "kwargs"."""
     own = {name: headers.get(option) for name, option in OPTIONS.items()}
-    noted = headers.get(HEADER)
+    noted = headers.get(SUBSTITUTES_HEADER)
     found = own | (dict(noted) if isinstance(noted, Mapping) else {})
     return {name: str(found[name]) for name in OPTIONS if found[name] is not None}
 
 
 def substitutes(headers: Mapping[str, Any], call: Mapping[str, Any]) -> dict[str, str]:
-    """Return those of a message's `texts` that are not Celery's own for the call.
+    """Return those of a message's `texts` that the caller has chosen.
 
-    Without the sender's `HEADER`, they are compared. A wrong guess can only hide too much.
+    Without `SUBSTITUTES_HEADER`, they are compared. A wrong guess can only hide too much.
     """
+    if isinstance(noted := headers.get(SUBSTITUTES_HEADER), Mapping):
+        return {name: text for name, text in texts(headers).items() if name in noted}
+    return differing_texts(headers, call)
+
+
+def differing_texts(headers: Mapping[str, Any], call: Mapping[str, Any]) -> dict[str, str]:
+    """Return those of a message's `texts` that Celery would not write for these values."""
     found = texts(headers).items()
-    if isinstance(noted := headers.get(HEADER), Mapping):
-        return {name: text for name, text in found if name in noted}
     return {name: text for name, text in found if not _is_celerys_text(text, call.get(name))}
 
 

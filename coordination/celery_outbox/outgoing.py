@@ -24,6 +24,8 @@ OWN_STRATEGY_HEADER: Final = "concord_own_strategy"
 """A header of the stored message only. The sweeper may not have imported the task."""
 LOCK_KEY_HEADER: Final = "concord_lock_key"
 """The key of a unique task's lock, which only the caller can compute from any arguments."""
+SUBSTITUTES_HEADER: Final = "concord_reprs"
+"""The call's `argsrepr` and `kwargsrepr`, which a retry inherits. Empty if it has given none."""
 PARAMETERS_HEADER: Final = "concord_parameters"
 """By name, the `Parameters` of the task and its successors, which other processes may lack."""
 HAS_SECRETS_HEADER: Final = "concord_has_secrets"
@@ -84,8 +86,11 @@ class OutgoingTask:
     def copy(self, *, row_in: str | None) -> BrokerMessage:
         """Return a new copy of the message, which names its row in that database, if any."""
         message, extra = self.message, {}
-        if not _UNPUBLISHED_HEADERS.isdisjoint(message.headers):
-            headers = {k: v for k, v in message.headers.items() if k not in _UNPUBLISHED_HEADERS}
+        unpublished = _UNPUBLISHED_HEADERS
+        if not (row_in and self.queue) and not message.headers.get(SUBSTITUTES_HEADER):
+            unpublished |= {SUBSTITUTES_HEADER}  # a message without a row is exactly Celery's
+        if not unpublished.isdisjoint(message.headers):
+            headers = {k: v for k, v in message.headers.items() if k not in unpublished}
             message = message.with_headers(headers)
         if row_in is not None and self.queue:
             row = RowHeader(conf.current().node, row_in, self.id, secrets.token_hex(16))

@@ -9,7 +9,11 @@ from celery import current_app
 
 from coordination.celery_outbox import hidden_arguments
 from coordination.celery_outbox.hidden_arguments import CanvasCall
-from coordination.celery_outbox.outgoing import HAS_SECRETS_HEADER, PARAMETERS_HEADER
+from coordination.celery_outbox.outgoing import (
+    HAS_SECRETS_HEADER,
+    PARAMETERS_HEADER,
+    SUBSTITUTES_HEADER,
+)
 from coordination.celery_support import application
 from coordination.connections import celery_calls, celery_task_locks
 from coordination.connections.celery_messages import EncodedMessage
@@ -54,12 +58,18 @@ def read(name: str, message: EncodedMessage) -> StoredCall:
     args, kwargs, found = hidden_arguments.mask(task_call(call.plain), find_parameters)
     if call.typed != call.plain:  # an error quotes a value as the task has got it
         found = hidden_arguments.find(task_call(call.typed), find_parameters)
+    shown = {"args": args, "kwargs": kwargs}
+    secrets = found.secrets()
+    # Celery's text also differs for a type of the project's, whose `repr()` may hide its value.
+    for part, text in hidden_arguments.differing_texts(headers, call.typed).items():
+        if not (isinstance(shown[part], list) and MASK in shown[part]):
+            shown[part] = redact_text(secrets.mask(text))
     return StoredCall(
         real=call.plain,
-        shown={"args": args, "kwargs": kwargs},
+        shown=shown,
         substituted=frozenset(substitutes),
         has_secrets=found.has_secrets,
-        secrets=found.secrets(),
+        secrets=secrets,
     )
 
 
@@ -67,7 +77,7 @@ def _undecoded(
     headers: dict[str, Any], find_parameters: Callable[[], Parameters | None]
 ) -> StoredCall:
     real = hidden_arguments.texts(headers)
-    substituted = frozenset(headers.get(hidden_arguments.HEADER) or ())
+    substituted = frozenset(headers.get(SUBSTITUTES_HEADER) or ())
     shown = {name: redact_text(text) for name, text in real.items()}
     has_args = "args" not in substituted and real.get("args", "") not in EMPTY_TEXTS
     if has_args and redaction.is_enabled():

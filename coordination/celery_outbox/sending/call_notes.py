@@ -9,13 +9,18 @@ from celery.app.amqp import AMQP
 from coordination.celery_outbox import hidden_arguments
 from coordination.celery_outbox.hidden_arguments import CELERYS_CHARS_MAX, OPTIONS, CanvasCall
 from coordination.celery_outbox.message_runs import current_run
-from coordination.celery_outbox.outgoing import HAS_SECRETS_HEADER, PARAMETERS_HEADER, OutgoingTask
+from coordination.celery_outbox.outgoing import (
+    HAS_SECRETS_HEADER,
+    PARAMETERS_HEADER,
+    SUBSTITUTES_HEADER,
+    OutgoingTask,
+)
 
 
 def add(task: OutgoingTask, options: Mapping[str, Any]) -> None:
     """Add the headers, given the options of `send_task()`. JSON arguments are not searched."""
     substitutes = _inherited_substitutes(task, options) | _own_substitutes(task, options)
-    notes: dict[str, Any] = {hidden_arguments.HEADER: substitutes}
+    notes: dict[str, Any] = {SUBSTITUTES_HEADER: substitutes}
     find_parameters = hidden_arguments.registered_in(task.app)
     names = hidden_arguments.successor_names(options)
     if options.get("args"):

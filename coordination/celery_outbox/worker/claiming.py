@@ -13,7 +13,7 @@ from celery.exceptions import Reject, Retry
 from django.db import connections
 
 from coordination import conf
-from coordination.celery_outbox import hidden_arguments, relay
+from coordination.celery_outbox import relay
 from coordination.celery_outbox.core.derived_ids import name_callbacks
 from coordination.celery_outbox.core.row_header import RowHeader
 from coordination.celery_outbox.core.states import CRASHES_MAX, WITH_ERROR, CeleryState
@@ -25,6 +25,7 @@ from coordination.celery_outbox.message_runs import (
     retry_row_id,
 )
 from coordination.celery_outbox.once.decorator import has_once
+from coordination.celery_outbox.outgoing import SUBSTITUTES_HEADER
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.sending import autocommit
 from coordination.celery_outbox.sending.new_rows import NewMessages
@@ -52,9 +53,9 @@ def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[st
     row = requests.row_of(request)
     # The task must not pass these on. The main process may share the dict, and still needs them.
     visible = {k: v for k, v in request.items() if k not in requests.PRIVATE_KEYS}
-    hides_nothing = visible.get(hidden_arguments.HEADER) == {}
+    hides_nothing = visible.get(SUBSTITUTES_HEADER) == {}
     if hides_nothing:
-        del visible[hidden_arguments.HEADER]
+        del visible[SUBSTITUTES_HEADER]
     if request.get(FIRST_TRY_HEADER):
         run_task = partial(_run_after_failure, task, run_task)
     is_unrecorded = request.get(requests.GRANT_KEY, True) is None

@@ -34,6 +34,7 @@ from tests.support.celery_outbox.in_process import (
     write,
 )
 from tests.support.celery_outbox.serializers import OWN_JSON, SEALED, Traced, own_serializers
+from tests.support.security.key_rotation import KEYS
 from tests.support.waiting import until
 
 with warnings.catch_warnings(action="ignore"):  # its docstrings have invalid escape sequences
@@ -211,7 +212,8 @@ def test_discarded_part_of_a_chord_goes_to_a_worker_as_expired(site, decoded):
 
 
 @each_serializer
-def test_failed_task_is_sent_again_and_its_chain_goes_on(site, decoded):
+def test_failed_task_is_sent_again_and_its_chain_goes_on(site, decoded, settings):
+    settings.COORDINATION = settings.COORDINATION | {"ENCRYPTION": {"KEYS": KEYS}}
     errors = [ValueError("no tariff for s3cret")]
 
     @site.task(name="shop.rate")

@@ -12,6 +12,7 @@ from kombu import Exchange, Queue, binding, pools
 from kombu.common import Broadcast
 
 from coordination.celery_outbox.core.row_header import HEADER
+from coordination.celery_outbox.outgoing import SUBSTITUTES_HEADER
 from coordination.celery_outbox.sending import publishing
 from coordination.connections.celery_broker import broker_of
 from coordination.connections.celery_deliveries import QUEUE_HEADER
@@ -98,7 +99,8 @@ def receive_and_delete(local, name):
         for key, value in message.properties.items()
         if key not in ("application_headers", "delivery_tag", "delivery_info")
     }
-    headers = {k: v for k, v in message.headers.items() if k not in (HEADER, QUEUE_HEADER)}
+    own = (HEADER, QUEUE_HEADER, SUBSTITUTES_HEADER) if HEADER in message.headers else ()
+    headers = {k: v for k, v in message.headers.items() if k not in own}
     route = {key: message.delivery_info[key] for key in ("exchange", "routing_key")}
     for values, key in ((properties, "expiration"), (headers, "expires")):
         values[key] = values.get(key) and str(values[key])[:3]  # these depend on the time

@@ -4,14 +4,13 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from django.conf import settings
 from django.utils.module_loading import import_string
 
+from coordination import conf
 from coordination.django_tasks.core.attempt_rules import ALL_ERRORS, ErrorClasses
 from coordination.django_tasks.framework import BaseTaskBackend
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
-from coordination.kernel.settings.validators import optional, single
 from coordination.kernel.suggestions import unknown_message
 from coordination.queues.client.consumer_options import ConsumerOptions, Pool
 from coordination.queues.client.options import DECLARATION_OPTIONS
@@ -108,18 +107,12 @@ def retried_errors(backend: BaseTaskBackend, name: str | None = None) -> ErrorCl
         given = backend.options["RETRY_ON"]
     else:
         options = queue_options(backend.options, backend.queues, name or "")
-        return ALL_ERRORS if options.keys() & _RETRY_OPTIONS or _has_site_limit() else None
+        is_asked = options.keys() & _RETRY_OPTIONS or conf.current().queues.is_max_attempts_set
+        return ALL_ERRORS if is_asked else None
     if given is None:
         return ALL_ERRORS
     items = given if isinstance(given, tuple | list | set | frozenset) else [given]
     return tuple(_error_class(item, where) for item in items)
-
-
-def _has_site_limit() -> bool:
-    """Return whether COORDINATION["QUEUES"] sets MAX_ATTEMPTS, even to its default."""
-    site = single(getattr(settings, "COORDINATION", None))
-    queues = optional(site, "QUEUES", None) if isinstance(site, Mapping) else None
-    return isinstance(queues, Mapping) and optional(queues, "MAX_ATTEMPTS", None) is not None
 
 
 def _error_class(item: object, where: str) -> type[BaseException]:

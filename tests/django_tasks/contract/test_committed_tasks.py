@@ -123,18 +123,20 @@ def test_killed_last_attempt_waits_while_its_outcome_is_unknown(database, name, 
     assert summary(finished(result)) == ["FAILED", 1, WorkerVanished]
 
 
+@pytest.mark.parametrize(("limit", "action"), [(2, SettleAction.RELEASE), (1, SettleAction.RETRY)])
 def test_aborted_attempt_goes_back_while_its_outcome_is_unknown(
-    database, name, enqueue, monkeypatch
+    database, name, enqueue, monkeypatch, limit, action
 ):
     monkeypatch.setattr(exactly_once, "COMMIT_WAIT_S", 0)
     queue = database.queue(name)
     result = enqueue(cut_off_tasks.crashing_early)
+    queue.redeclare(max_attempts=limit)
     handler = TaskHandler(ResultMaintainer("default"), atomic="default")
     attempt = HandlerAttempt(one(queue))
     handler.before_dispatch([attempt])
     with commit_in_progress(queue, result):
         outcome = abort(handler, attempt, HandlerCrashed("It was killed."))
-    assert outcome.action is SettleAction.RELEASE
+    assert outcome.action is action
     assert not TaskRow.objects.get(pk=result.id).errors
 
 

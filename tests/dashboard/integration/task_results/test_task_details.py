@@ -12,6 +12,7 @@ from tests.support.dashboard.shown_tasks import reindex
 from tests.support.dashboard.task_results import store_tasks
 from tests.support.dashboard.users import make_user, signed_in, viewer
 from tests.support.databases import ALIASES
+from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import backend, database, name
 from tests.support.queues.encryption import use_keys
 from tests.support.queues.stores import postgresql_queues
@@ -111,6 +112,12 @@ def test_policy_marks_the_options_of_the_task(client, name):
         "Retried errors ConnectionError own option Time limit No limit "
         "Unique key index:{pk} own option"
     ) in text_of(client.get(f"/task-results/{result.id}/"), "policy")
+
+
+def test_policy_without_options_retries_only_a_crash(client, name):
+    result = task_bodies.add.using(queue_name=name).enqueue()
+    policy = text_of(client.get(f"/task-results/{result.id}/"), "policy")
+    assert "Retried errors Only a crash of the worker" in policy
 
 
 def test_page_of_a_task_that_cannot_be_imported_says_so(client):

@@ -5,7 +5,12 @@ from typing import Any
 
 from django.db import connections
 
-from coordination.connections.django_db import atomic_blocks, testcase, transaction_events
+from coordination.connections.django_db import (
+    atomic_blocks,
+    stray_writes,
+    testcase,
+    transaction_events,
+)
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.queues.client.exactly_once import handler_database
@@ -72,7 +77,15 @@ def _can_join(store: QueueStore, using: str) -> bool:
 def joined_database(within: str | None, store: QueueStore) -> str | None:
     """Return the alias of the database whose open transaction must commit before the messages are
     published, or None to publish them at once.
+
+    Raises TransactionManagementError if they would outlast the abort of a distributed transaction.
     """
+    using = _open_database(within, store)
+    stray_writes.require_joined(using, "This message or task")
+    return using
+
+
+def _open_database(within: str | None, store: QueueStore) -> str | None:
     open_blocks = atomic_blocks.open_aliases()
     if not open_blocks and (alias := handler_database.get()) is not None:
         raise InvalidArgument(

@@ -1,6 +1,7 @@
 """A write inside a distributed transaction joins it, or raises before it is made."""
 
 import asyncio
+import secrets
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
@@ -24,8 +25,12 @@ from coordination import (
     lock,
     optimistic,
     participant,
+    queue,
 )
+from coordination.django_tasks.tables import TaskRow
 from tests.support.celery_outbox.in_process import shop
+from tests.support.django_tasks import task_bodies
+from tests.support.django_tasks.task_queues import backend
 from tests.support.transactions.block.writes import (
     add,
     closing,
@@ -36,7 +41,7 @@ from tests.support.transactions.block.writes import (
 from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import amount, execute
 
-__all__ = ["four_ledgers", "shop"]
+__all__ = ["backend", "four_ledgers", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
 
 UPDATE = "UPDATE ledger SET amount = 5"
@@ -261,6 +266,39 @@ def test_counter_and_optimistic_value_in_the_database_raise(around):
             sold.add(5)
 
     assert sold.get() == 5
+
+
+@pytest.mark.parametrize("store", ["database", "redis"])
+def test_message_raises_or_joins(store):
+    emails = queue(f"test:{secrets.token_hex(6)}", using=store)
+    with enlisting():
+        for publish in (emails.publish, atomic(emails.publish), async_to_sync(emails.apublish)):
+            with rejected():
+                publish("stray")
+        with atomic(durable=True):
+            emails.publish("deliberate")
+    with suppress(KeyError), other_block():
+        emails.publish("rolled back")
+        raise KeyError
+    with other_block():
+        emails.publish("joined")
+
+    assert [message.body for message in emails.peek()] == ["deliberate", "joined"]
+
+
+def test_task_raises_or_joins(backend):
+    name = f"test:{secrets.token_hex(6)}"
+    tasks = backend("database").queue(name)
+    enqueue = task_bodies.add.using(queue_name=name).enqueue
+    with enlisting():
+        with rejected():
+            enqueue()
+        with atomic(durable=True):
+            enqueue()
+    with other_block():
+        enqueue()
+
+    assert tasks.stats().ready == TaskRow.objects.count() == 2
 
 
 def test_celery_task_raises_or_joins(shop):

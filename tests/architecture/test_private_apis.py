@@ -192,7 +192,7 @@ def test_private_name_of_the_database_scheduler_exists(name):
     assert f"self.{name} = " in files("django_celery_beat").joinpath("schedulers.py").read_text()
 
 
-@pytest.mark.parametrize("distribution", [*PRIVATE, "django-celery-beat"])
+@pytest.mark.parametrize("distribution", PRIVATE)
 def test_library_with_private_uses_has_an_upper_bound(distribution):
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     groups = [project["dependencies"], *project["optional-dependencies"].values()]

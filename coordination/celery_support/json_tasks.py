@@ -24,7 +24,7 @@ from coordination.celery_support import (
     task_results,
 )
 from coordination.celery_support.encrypting_proxy import EncryptingProxy
-from coordination.celery_support.task_messages import TaskCall
+from coordination.celery_support.task_messages import SIGNED, TaskCall
 from coordination.connections import celery_compat
 from coordination.exceptions import (
     BadSignature,
@@ -114,7 +114,10 @@ class _PublicTask:
                 self._authorize(call.args, kwargs)
                 return self.function(*call.args, **kwargs)
             except NotPermitted as error:
-                rejections.report(self.name, error, sender=callers.signer() or "")
+                if callers.scope() is None:  # READ_ONLY is set
+                    logger.warning("A task was refused: %s", error)
+                else:
+                    rejections.report(self.name, error)
                 raise
 
     def _authorize(self, args: Sequence[Any], arguments: Mapping[str, Any]) -> None:
@@ -199,6 +202,8 @@ def internal_task(name: str) -> Callable[[Callable[..., Any]], Any]:
                 if "sealed" in signature.parameters and kwargs.get("sealed") is not None:
                     call = TaskCall(args=(), kwargs={"sealed": kwargs["sealed"]})
                 else:
+                    if SIGNED in kwargs:  # a receiver of `before_task_publish` may add others
+                        kwargs = {SIGNED: kwargs[SIGNED]}
                     call, envelope = authentication.authenticate(
                         task, args, kwargs, own_keys_only=True
                     )

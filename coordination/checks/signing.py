@@ -30,6 +30,3 @@ def check_signing_on_deploy(settings: Settings) -> Iterator[CheckMessage]:
             hint="Remove it once the workers no longer log unsigned messages.",
             id="concord.W201",
         )
-
-
-check_envelope_ttl = check_signing_key

@@ -33,9 +33,6 @@ class Upcall[**P, T]:
 load_builtin_participants: Upcall[[], None] = Upcall()
 """Registers the participants and effect providers of counters and queues, unless that is done."""
 
-lock_replay_record: Upcall[[str, int], Any] = Upcall()
-"""Returns a `ReplayRecord` in the lock store, for a message id and a lifetime in milliseconds."""
-
 ping_store: Upcall[[str, str], None] = Upcall()
 """Raises unless the "store" or "cache" with this alias accepts writes."""
 

@@ -48,10 +48,14 @@ def is_banned(alias: str) -> bool:
     return allowed is not None and alias not in allowed
 
 
-def check_own_connection(alias: str) -> None:
-    """Raise DatabaseForbidden if the runner bans the database."""
-    if is_banned(alias):
+def check_own_connection(alias: str, *, renews_lease: bool) -> None:
+    """Raise DatabaseForbidden if the runner bans the database, or if it is a real one.
+
+    A lease, which a fixture may hold, is renewed in a test database between tests too.
+    """
+    if is_banned(alias) and not renews_lease:
         raise _forbidden(alias, "this test may not use it")
+    _check_not_real(alias, connections.settings[alias])
 
 
 def check_django_connection(connection: BaseDatabaseWrapper) -> None:
@@ -60,11 +64,14 @@ def check_django_connection(connection: BaseDatabaseWrapper) -> None:
     The project's own queries are left to Django. A runner that creates no test databases, such as
     one for a disposable server, may still give a test a configured database on purpose.
     """
-    alias = connection.alias
-    if not is_real(connection.settings_dict) or alias not in connections.settings:
+    _check_not_real(connection.alias, connection.settings_dict)
+
+
+def _check_not_real(alias: str, entry: Mapping[str, Any]) -> None:
+    if not is_real(entry) or alias not in connections.settings:
         return
     if alias not in (_allowed_aliases() or ()) and _is_concords_access(sys._getframe(), alias):
-        name = str(connection.settings_dict["NAME"])
+        name = str(entry["NAME"])
         raise _forbidden(alias, f"it has no test database now, and {name!r} is the real one")
 
 

@@ -20,7 +20,7 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 from coordination.connections import database_bans, isolation_patches
-from coordination.runtime import isolated_run
+from coordination.runtime import isolated_run, testmode
 from coordination.runtime.isolated_run import OPT_OUT, IsolatedRun
 
 _PYTEST_MODULES: Final = ("_pytest.config", "_pytest.main")
@@ -84,6 +84,8 @@ def _start(*, may_join: bool) -> None:
         if settings.configured:
             run.real_databases.update(map(database_bans.identity, settings.DATABASES.values()))
         run.export()
+    if settings.configured:
+        testmode.remember_development_databases()  # an app may take a SQLite lock as it loads
     isolation_patches.before_database_access(database_bans.check_django_connection)
     isolation_patches.choose_task_producers(_producer_for)
     isolated_run.current = run

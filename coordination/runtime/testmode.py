@@ -8,7 +8,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from django.db import connections
+from django.conf import settings
 
 from coordination.runtime import isolated_run
 
@@ -25,10 +25,10 @@ _parents_directory: Path | None = None
 def remember_development_databases() -> None:
     """Record each database's NAME before a test runner switches to the test databases.
 
-    Call this once, when the app is ready.
+    Call this when the app is ready, and when a test run starts earlier than that.
     """
-    for alias, database in connections.settings.items():
-        development_names.setdefault(alias, str(database["NAME"]))
+    for alias, database in settings.DATABASES.items():
+        development_names.setdefault(alias, str(database.get("NAME", "")))
 
 
 def active() -> bool:

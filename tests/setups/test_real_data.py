@@ -11,7 +11,7 @@ from coordination.connections.zookeeper.namespace_cleanup import delete_trees
 from coordination.connections.zookeeper.requests import GetChildren, GetData
 from coordination.connections.zookeeper.store import ZooKeeperStore
 from tests.support.queues.rabbitmq_store import node
-from tests.support.setups.launching import ROOT
+from tests.support.setups.launching import ROOT, migrated_database
 
 __all__ = ["node"]
 
@@ -146,7 +146,7 @@ def test_run_on_sqlite_without_a_test_database(site):
 def test_parallel_run(site, start_method):
     before = seed(site)
 
-    assert "Ran 8 tests" in django_test(site, SUITE, "--parallel", "2", start_method=start_method)
+    assert "Ran 9 tests" in django_test(site, SUITE, "--parallel", "2", start_method=start_method)
     assert real_data(site) == before
 
 
@@ -160,9 +160,24 @@ def test_pytest_without_concords_plugin(site, arguments):
 
     done = site.python("-m", "pytest", *options, str(file), *arguments)
 
-    assert "8 passed" in done.stdout
+    assert "11 passed" in done.stdout
     assert "Traceback" not in done.stderr, done.stderr
     assert real_data(site) == before
+
+
+def test_second_database_that_no_test_uses(site):
+    with migrated_database() as ledger:
+        site.settings["DATABASES"]["ledger"] = ledger
+        coordination = site.settings["COORDINATION"]
+        coordination["ATOMIC_DATABASES"] = ["default", "ledger"]
+        coordination["STORES"]["database"]["USING"] = "ledger"
+        coordination["TRANSACTIONS"] = {"USING": "ledger"}
+        site.database["TEST"] = {}
+        before = seed(site), rows(ledger)
+
+        chosen = (f"{SUITE}.Plain", f"{SUITE}.RolledBack.test_servers_work")
+        assert "Ran 3 tests" in django_test(site, *chosen)
+        assert (real_data(site), rows(ledger)) == before
 
 
 def test_script_that_sets_django_up_before_it_calls_the_runner(site):
@@ -204,7 +219,7 @@ def test_every_store_with_a_prefix_and_a_quorum(site, node):
         finally:
             delete_trees(zookeeper, starting_with="real-site")
 
-    assert "Ran 8 tests" in output
+    assert "Ran 9 tests" in output
     assert "cannot vote" not in output
     assert after == before
     site.settings["INSTALLED_APPS"].remove("eager")

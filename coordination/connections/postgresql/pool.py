@@ -100,9 +100,8 @@ class PostgreSQLPool:
             OutcomeUnknown: it was sent, but no reply arrived in time.
             StatementError: one of Concord's SQL functions raised its own error (SQLSTATE CL...).
         """
-        # A fixture's lease is renewed between tests too. Connecting rejects a real database.
-        if isolated_run.current is not None and not urgent:
-            database_bans.check_own_connection(self.alias)
+        if isolated_run.current is not None:
+            database_bans.check_own_connection(self.alias, renews_lease=urgent)
         until = deadlines.cap(clock.monotonic() + deadline_ms / 1000)
         query, values = _encode(sql, params)
         lock_wait_ms = self._first_lock_wait_ms
@@ -137,8 +136,13 @@ class PostgreSQLPool:
         Return None, and send nothing, if sending would block. That is the case unless the pool has
         an idle connection on which the statement can run without being prepared first.
         """
-        if deadlines.is_over() or database_bans.is_banned(self.alias):
+        if deadlines.is_over():
             return None
+        if isolated_run.current is not None and (
+            database_bans.is_banned(self.alias)
+            or database_bans.is_real(connections.settings[self.alias])
+        ):
+            return None  # `rows` decides, and raises the error
         pool = pool_of(self.alias)
         loan: Loan[PostgreSQLConnection] = Loan()
         try:

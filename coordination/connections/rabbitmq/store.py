@@ -169,6 +169,8 @@ class RabbitMQStore:
             RabbitMQRefused: the server closed the channel. Errors of `steps` also propagate.
         """
         runtime.check_fork()
+        if isolated_run.current is not None and isolated_run.has_ended_for(self._settings):
+            raise self._connection_error("the test run is over", queue, started=False)
         limit_ms = self.deadline_ms if deadline_ms is None else deadline_ms
         if (timeout_ms := deadlines.cap_ms(limit_ms)) <= 0:
             raise self._connection_error("the deadline has passed", queue, started=False)

@@ -118,8 +118,10 @@ class Simple(SimpleTestCase):
 
 
 class RolledBack(TestCase):
-    def test_everything_works(self):
+    def test_servers_work(self):
         use_servers()
+
+    def test_database_works(self):
         for call in DATABASE_CALLS:
             call()
 
@@ -151,3 +153,15 @@ class Committed(TransactionTestCase):
             channel.client.delete(*channel.client.keys("_kombu.*.of-the-project"))
         call_command("concord", "sweep", "--once", stdout=io.StringIO())
         assert in_memory().default_channel.queue_purge("of-the-project") == 1
+
+
+def test_pytest_function_without_a_mark():
+    use_servers()
+    for call in DATABASE_CALLS:
+        with unittest.TestCase().assertRaisesRegex(Exception, "django_db"):
+            call()
+
+
+def test_pytest_function_with_the_database(db):
+    for call in DATABASE_CALLS:
+        call()

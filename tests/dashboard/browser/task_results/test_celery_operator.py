@@ -7,6 +7,7 @@ from django.db import connections
 from django.utils import timezone
 from playwright.sync_api import expect
 
+from coordination.celery_outbox.stored_failures import StoredFailure
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.health.records import Incident
 from tests.support.celery_rows import states, store_messages
@@ -95,3 +96,15 @@ def test_an_incident_offers_to_discard_held_tasks(web, open_tab):
         confirm(page, "Discard 120 tasks")
         expect(page.get_by_text("Discarded 120 tasks.")).to_be_visible()
     assert in_thread(states).count("discarded") == 120
+
+
+def test_a_task_without_its_secrets_says_why_it_cannot_be_sent_again(web, open_tab):
+    arguments = [["ann", "[redacted]"], {}]
+    failure = StoredFailure("", is_searched=True, arguments=arguments)
+    in_thread(store_messages, "lost", task_id="login", error="WorkerLostError", failure=failure)
+    in_thread(CeleryMessage.objects.update, payload=None)
+    with open_tab(web, task_operator()) as page:
+        page.goto("/celery-tasks/login/")
+        expect(page.locator("#secrets-deleted")).to_contain_text("set ENCRYPTION")
+        expect(page.get_by_role("button", name="Send again")).to_have_count(0)
+        looks.take(page, "celery-task-without-secrets")

@@ -113,7 +113,7 @@ def test_a_task_links_to_its_message_once_the_observer_has_seen_it(client, datab
 
 @pytest.mark.slow
 def test_the_result_of_a_removed_task_with_odd_values_opens(client, database, name):
-    result = task_bodies.echo.using(queue_name=name).enqueue(["\ud800\0", "x" * 30_000])
+    result = task_bodies.echo.using(queue_name=name).enqueue(value=["\ud800\0", "x" * 30_000])
     row = TaskRow.objects.get()
     TaskRow.objects.update(call=row.call | {"task": "gone.task"})
     page = client.get(f"/task-results/{result.id}/").text

@@ -64,14 +64,10 @@ def task_options[T: Task[..., Any]](
     """Give the decorated task options of its own. Put it above `@task`.
 
     An option that is omitted comes from the task's queue. Workers read the options from their code
-    when the task runs. Other task backends ignore them.
-
-    A task that raises is retried only if it or its queue sets `max_attempts`, `backoff` or
-    `retry_on`, or if it is `ATOMIC`.
+    when the task runs. Other task backends ignore them. Each of the first three asks for retries.
 
     Args:
-        max_attempts: how often the task may run, including the first time. With 1, only
-            `Postpone` or `retry()` starts it again.
+        max_attempts: how often the task may run, including the first time. 1 means at most once.
         backoff: the seconds before the first retry, which double with each further one, up to 64
             times as many or the queue's `BACKOFF_MAX` if that is more. Or a function of the
             attempt's number and its error that returns the delay, or None to give up.

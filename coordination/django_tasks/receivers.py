@@ -1,8 +1,10 @@
 """The signal receivers of the task backend. Importing them needs no tasks framework."""
 
 import logging
+from contextlib import suppress
 from typing import Any
 
+from django.conf import settings
 from django.db import Error as DjangoError
 from django.dispatch import receiver
 
@@ -11,6 +13,11 @@ from coordination.exceptions import CoordinationError
 from coordination.queues.bulk.signals import messages_moved
 
 logger = logging.getLogger(__name__)
+
+# Django registers its check of TASKS, which reports E070, only when its tasks are imported.
+if settings.is_overridden("TASKS"):
+    with suppress(ImportError):  # on Django 5.2, the backport's app registers it
+        import django.tasks  # noqa: F401
 
 
 @receiver(messages_moved)

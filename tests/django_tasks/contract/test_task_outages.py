@@ -4,7 +4,6 @@ import asyncio
 import socket
 from contextlib import nullcontext
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 from django.contrib.auth.models import Group
@@ -206,9 +205,9 @@ def test_single_attempt_in_doubt_waits_for_its_outcome(
     result = run(transfer, max_attempts=1, atomic=BANK)
     assert not result.is_finished
     proxy.lead_to(proxy.server_port)
-    bodies[:] = [starts := Mock(return_value=None)]
+    bodies[:] = [transfer]
     attempt_next(database, name, atomic=BANK)
-    assert (summary(result)[:2], starts.call_count) == ([status, 1], 0)
+    assert (summary(result)[:2], bodies) == ([status, 1], [transfer])
 
 
 @pytest.mark.core

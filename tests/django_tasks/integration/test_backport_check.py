@@ -34,6 +34,13 @@ def check(folder, files):
     return done.stderr
 
 
+@pytest.mark.skipif(django.VERSION < (6, 0), reason="the backport's app registers the check")
+def test_options_are_checked_although_no_module_imports_the_tasks(tmp_path):
+    entry = {"BACKEND": "coordination.django_tasks.QueueBackend", "OPTIONS": {"ATOMIC": "true"}}
+    done = UserProject(tmp_path, f"TASKS = dict(default={entry!r})", {}).manage("check")
+    assert "concord.E070" in done.stderr
+
+
 def test_own_modules_are_named_only_where_django_has_tasks(tmp_path):
     output = check(tmp_path, NOT_IMPORTED_YET)
 

@@ -171,6 +171,11 @@ def identity_of(delivery: Delivery) -> str:
     return original_of(delivery._message.key or delivery.id)
 
 
+def published_body(delivery: Delivery) -> Any:
+    """Return the body without the changes that the handler may have made to it."""
+    return typed_values.unwrap(decode_body(delivery._message.body))
+
+
 def decode_body(body: str | bytes) -> Any:
     """Decode a JSON message body. Return the body unchanged if it is not JSON.
 

@@ -3,8 +3,10 @@
 import logging
 import sys
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from functools import cache
 
-from coordination.queues.client.delivery import Delivery, progress_of
+from coordination.queues.client.delivery import Delivery, progress_of, published_body
 from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.core.attempt_rules import AttemptState
 from coordination.queues.core.retry_rules import is_last_attempt
@@ -12,26 +14,31 @@ from coordination.queues.core.types import SettleAction, Settlement
 from coordination.security import encryption
 from coordination.security.failures import FailureSite, capture
 from coordination.security.hidden_values import secrets_in
-from coordination.security.quoted_secrets import attach
+from coordination.security.quoted_secrets import Secrets, attach
 from coordination.security.redaction import redact_text
 from coordination.security.tracebacks import error_text
 
 logger = logging.getLogger("coordination.queues.client.consumer")
 
 
-def hiding_secrets(error: object, deliveries: Iterable[Delivery | str]) -> object:
+def hiding_secrets(error: object, deliveries: Sequence[Delivery | str]) -> object:
     """Return an error to record, so that it shows no secret of these messages that it quotes."""
-    contents = [[each.body, each.headers] for each in deliveries if isinstance(each, Delivery)]
     if not isinstance(error, BaseException) and not error_text(error):
         return error
+
+    @cache
+    def find() -> Secrets:
+        messages = (each for each in deliveries if isinstance(each, Delivery))
+        return secrets_in([[published_body(each), each.headers] for each in messages])
+
     # A handler often passes only a text while it is handling an exception, which is then logged.
-    handled = sys.exception()
-    for exception in (error, handled):
+    for exception in (error, sys.exception()):
         if isinstance(exception, BaseException):
-            attach(exception, lambda: secrets_in(contents))
-    if isinstance(error, BaseException):
-        return error
-    return secrets_in(contents).mask_for_storage(error_text(error), redact_text)
+            attach(exception, find)
+    if not isinstance(error, BaseException):
+        with suppress(Exception):  # a message that cannot be decoded must still be settled
+            return find().mask_for_storage(error_text(error), redact_text)
+    return error
 
 
 def capture_failure(

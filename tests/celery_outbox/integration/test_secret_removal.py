@@ -140,6 +140,7 @@ def test_failed_task_that_hides_nothing_is_sent_again(worker, tasks, call):
 @pytest.mark.parametrize(
     ("argument", "options", "is_kept"),
     [(Plan.PAID, {}, True), (SECRET, {"argsrepr": "(hidden)"}, False)],
+    ids=["nothing", "argsrepr"],
 )
 def test_retry_hides_what_its_first_call_did(worker, shop, argument, options, is_kept):
     @shop.task(name="shop.flaky", bind=True, max_retries=1)

@@ -112,7 +112,7 @@ def test_messages_error_does_not_quote_its_secret(client, name):
     ids = [letters.publish({"password": SECRET}) for _ in range(2)]
 
     def handle(delivery):
-        raise ValueError(f"refused {delivery.body['password']}")
+        raise ValueError(f"refused {delivery.body.pop('password')}")
 
     one(letters).reject(error=f"refused {SECRET}")
     outcome = AttemptRunner(FunctionHandler(handle, atomic=None)).run(HandlerAttempt(one(letters)))

@@ -207,7 +207,11 @@ def site(tmp_path):
 
 @pytest.mark.parametrize(
     ("version", "migration"),
-    [pytest.param("0.7.0", "0087", marks=pytest.mark.soak), ("0.8.0", "0091")],
+    [
+        pytest.param("0.7.0", "0087", marks=pytest.mark.soak),
+        pytest.param("0.8.0", "0091", marks=pytest.mark.soak),
+        ("0.9.0", "0097"),
+    ],
 )
 def test_upgrade_and_the_way_back_with_killed_commits(site, tmp_path, version, migration):
     site.coordination = {"ATOMIC_DATABASES": ALIASES, "FAILPOINTS": True}

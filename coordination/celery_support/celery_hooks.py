@@ -8,11 +8,11 @@ from collections.abc import Callable
 from typing import Any
 
 from celery import current_task
-from kombu import serialization
 
 from coordination.celery_support import relays
 from coordination.celery_support.default_routes import TASK_PREFIX
 from coordination.connections import celery_patches
+from coordination.connections.celery_round_trip import round_trip
 
 
 def _publish(
@@ -55,8 +55,7 @@ def _with_contents(message: Any, fields: relays.Fields) -> Any:
 def _as_decoded(fields: relays.Fields, serializer: str) -> dict[str, Any]:
     """Return a copy of a message's contents, with the values that a worker will get."""
     contents = {name: fields.get(name) for name in relays.CONTENTS}
-    content_type, encoding, data = serialization.dumps(contents, serializer)
-    return dict(serialization.loads(data, content_type, encoding, accept=[content_type]))
+    return dict(round_trip(contents, serializer))
 
 
 def _trace(

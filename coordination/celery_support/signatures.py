@@ -64,8 +64,8 @@ def parse_allowed(payload: object, *, what: str = "then") -> Signature[Any]:
             "COORDINATION['CONTINUATIONS'] does not allow. To allow the task, add its name to "
             "that setting."
         )
-    callers.require_callback(task, payload)
     assert isinstance(payload, dict)
+    callers.require_callback(task, payload)
     parts = {part: value for part, value in payload.items() if value}
     options = parts.pop("options", {})
     if not isinstance(options, dict):

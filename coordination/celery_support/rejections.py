@@ -6,7 +6,6 @@ from typing import Final
 from django.core.exceptions import ImproperlyConfigured
 
 from coordination import conf
-from coordination.celery_support.tables import RejectedCall
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.lifecycle import reconnect_after
@@ -37,6 +36,8 @@ def report(task: str, error: CoordinationError, *, sender: str = "") -> None:
 
 
 def _save(using: str, task: str, *, reason: str, sender: str) -> None:
+    from coordination.celery_support.tables import RejectedCall  # which needs `django.setup()`
+
     node = conf.current().node
     id_ = f"{node} {task}"
     latest = {

@@ -17,7 +17,6 @@ from celery.exceptions import Ignore
 from django.core.exceptions import ImproperlyConfigured
 
 from coordination import conf, registry
-from coordination.celery_support.tables import HandledCall
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.lifecycle import reconnect_after
@@ -64,6 +63,8 @@ class DatabaseReplayRecord:
     """Remembers in the coordinator's database that one signed task message has been handled."""
 
     def __init__(self, using: str, id_: str, *, ttl_ms: int) -> None:
+        from coordination.celery_support.tables import HandledCall  # which needs `django.setup()`
+
         self._using = using
         self._rows = HandledCall.objects.using(using)
         self._id = id_
@@ -77,7 +78,7 @@ class DatabaseReplayRecord:
     def finish(self) -> None:
         """Insert the message's row."""
         now_ms = clock.time_ms()
-        row = HandledCall(id=self._id, expires_ms=now_ms + self._ttl_ms)
+        row = self._rows.model(id=self._id, expires_ms=now_ms + self._ttl_ms)
         with self._statements():
             self._rows.bulk_create([row], ignore_conflicts=True)
             if int(self._id, 16) % PRUNE_EVERY == 0:

@@ -36,7 +36,7 @@ def check_before_start() -> None:
 
 def _check_required_keys() -> None:
     try:
-        conf.current()
+        conf.parse()
     except conf.UnsafeSettings:
         raise
     except ImproperlyConfigured:

@@ -107,7 +107,7 @@ class QueueSettings:
 
     visibility_ms: int = 30_000
     max_attempts: int = 5
-    is_max_attempts_set: bool = False
+    is_max_attempts_set: bool = field(default=False, compare=False)
     """Whether the project has written MAX_ATTEMPTS, which asks for the retries of tasks."""
     backoff_ms: int = 1_000
     """The delay before a failed message is delivered again. It doubles with each failure."""

@@ -35,6 +35,11 @@ def current() -> Settings:
     """
     raw = getattr(django_settings, "COORDINATION", {})
     run_isolation.detect()
+    return parse()
+
+
+def parse() -> Settings:
+    """Like `current`, but cache nothing, so that another app can still change the setting."""
     try:
         return parse_settings(
             raw,

@@ -11,7 +11,6 @@ import sys
 import threading
 import unittest
 from contextlib import suppress
-from unittest import mock
 
 from celery import current_app
 from django.conf import settings
@@ -141,8 +140,9 @@ class Committed(TransactionTestCase):
                 current_app.send_task("shop.ship", queue="of-the-project", ignore_result=True)
 
         send()
-        with mock.patch.object(publishing, "_paused_until", math.inf):  # left to the sweeper
-            send()
+        publishing._paused_until = math.inf  # as after an outage, which leaves it to the sweeper
+        send()
+        publishing._paused_until = 0.0
         CeleryMessage.objects.update(due_us=1)
         brokers = ["", celery_addresses.of_app(current_app)]
         assert saved_rows.send("default", batch_size=9, brokers=brokers, due_after_us=0)

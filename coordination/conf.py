@@ -33,13 +33,13 @@ def current() -> Settings:
     Raises:
         ImproperlyConfigured: COORDINATION is invalid. The message names the key, value and rule.
     """
-    raw = getattr(django_settings, "COORDINATION", {})
-    run_isolation.detect()
     return parse()
 
 
 def parse() -> Settings:
     """Like `current`, but cache nothing, so that another app can still change the setting."""
+    raw = getattr(django_settings, "COORDINATION", {})
+    run_isolation.detect()
     try:
         return parse_settings(
             raw,

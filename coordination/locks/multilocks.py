@@ -194,6 +194,9 @@ class MultiLock(WithStatements[MultiGrant]):
             clean_up_if_interrupted(interruption, again)
             raise
 
+    def _has_block_to_release(self) -> bool:
+        return self._grant is not None
+
     async def _aacquire_block(self) -> MultiGrant:
         self._check_not_held()
         if (grant := await self._aacquire(self._wait_s, is_block=True)) is None:

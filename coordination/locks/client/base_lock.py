@@ -260,6 +260,9 @@ class BaseLock(WithStatements[Grant]):
             clean_up_if_interrupted(interruption, partial(release_after_commit, grant))
             raise
 
+    def _has_block_to_release(self) -> bool:
+        return self._grant is not None
+
     async def _aacquire_block(self) -> Grant:
         if (grant := await self._aacquire(self._options.wait_s, is_block=True)) is None:
             raise self._timeout_error()

@@ -100,6 +100,9 @@ class Reentrancy(BaseLock):
         finally:
             self._show_innermost()
 
+    def _has_block_to_release(self) -> bool:
+        return len(self._blocks) > len(self._statements)
+
     async def _arelease_block(self, *, has_failed: bool, is_in_transaction: bool) -> None:
         try:
             self._leave_block(has_failed=has_failed)

@@ -15,8 +15,6 @@ from coordination.locks.client.grant import Grant
 from coordination.locks.client.holds import Hold
 from coordination.locks.client.scopes import LockScope
 
-"""What `as` gives."""
-
 
 class OpenStatement(NamedTuple):
     """An open `with` statement."""
@@ -26,7 +24,7 @@ class OpenStatement(NamedTuple):
 
 
 class WithStatements[G]:
-    """Base class of the objects that a `with` statement acquires and releases."""
+    """Base class of the objects that a `with` statement acquires and releases. `as` gives `G`."""
 
     def __init__(self, *, guard_commits: bool) -> None:
         self._guard_commits = guard_commits
@@ -58,6 +56,10 @@ class WithStatements[G]:
     def _release_block(self, *, has_failed: bool) -> None:
         raise NotImplementedError
 
+    def _has_block_to_release(self) -> bool:
+        """Return whether `_release_block` has yet to take the grant of the ending statement."""
+        raise NotImplementedError
+
     async def _arelease_block(self, *, has_failed: bool, is_in_transaction: bool) -> None:
         raise NotImplementedError
 
@@ -85,15 +87,15 @@ class WithStatements[G]:
     ) -> None:
         own = self._ending() if self._copies else self
         try:
-            try:
-                if own._statements:
-                    statement = own._statements[-1]  # which keeps the holds alive
-                    del own._statements[-1]
-                    statement.scope.exit(has_failed=kind is not None)
-            except BaseException:
-                own._release_block(has_failed=True)
-                raise
+            if own._statements:
+                statement = own._statements[-1]  # which keeps the holds alive
+                del own._statements[-1]
+                statement.scope.exit(has_failed=kind is not None)
             own._release_block(has_failed=kind is not None)
+        except BaseException:
+            if own._has_block_to_release():  # a signal handler can raise as that call begins
+                own._release_block(has_failed=True)
+            raise
         finally:
             self._retire(own)
 

@@ -34,6 +34,7 @@ NOT_PATCHES = {
     "sys.orig_argv",
     "sys.path",
     # Concord's own objects
+    "attempt.may_repeat",
     "channel.on_closed",
     "channel.on_delivery",
     "context._read_result",

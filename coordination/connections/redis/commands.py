@@ -1,12 +1,14 @@
 """Encodes commands in the Redis protocol, and knows which of them write."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
-from hiredis import pack_command  # noqa: TID251 - only with strings
+import hiredis
 
 Argument = bytes | str | int | float
 Command = Sequence[Argument]
 _STRINGS = frozenset({bytes, str})
+# Its stub accepts only a tuple of one argument.
+pack_command: Callable[..., bytes] = hiredis.pack_command  # noqa: TID251 - it gets only strings
 
 # Each command is listed under the fewest arguments that it accepts.
 _READS = {

@@ -52,9 +52,11 @@ def _check_isolation_level(alias: str, database: Mapping[str, Any]) -> None:
         raise conf.UnsafeSettings(
             f"DATABASES[{alias!r}]['OPTIONS']['isolation_level'] is the number {level}, which "
             f"means {_PSYCOPG2_LEVELS[level]} to psycopg2, but {_PSYCOPG_LEVELS[level]} to psycopg "
-            "3, which Django uses once Concord is installed. Name the level instead: add `from "
-            "psycopg import IsolationLevel`, and to keep psycopg2's level write "
-            f"'isolation_level': IsolationLevel.{_PSYCOPG2_LEVELS[level]}."
+            "3, which Django uses once Concord is installed. Add `from psycopg import "
+            "IsolationLevel`, and name the level. For the one that a constant of psycopg2 stands "
+            f"for, write 'isolation_level': IsolationLevel.{_PSYCOPG2_LEVELS[level]}. A site that "
+            "has already run on psycopg 3, as with an earlier release of Concord, has had "
+            f"IsolationLevel.{_PSYCOPG_LEVELS[level]}."
         )
 
 

@@ -94,6 +94,8 @@ class Reentrancy(BaseLock):
         return grant and self._enter(grant, context, is_block=is_block)
 
     def _release_block(self, *, has_failed: bool) -> None:
+        if not self._blocks:
+            return  # `@locked` leaves again if leaving has raised
         try:
             self._leave_block(has_failed=has_failed)
             super()._release_block(has_failed=has_failed)

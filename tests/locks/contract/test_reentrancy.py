@@ -83,6 +83,16 @@ def test_lost_lock_cannot_be_entered_again_until_its_blocks_have_ended(nesting, 
 
 
 @pytest.mark.sample(1, of="using")
+def test_decorated_function_reports_its_lost_lock(name, using):
+    @locked(name, using=using, reentrant=True, wait=0)
+    def work():
+        lock.force_release(name, using=using, actor="operator", reason="stuck")
+
+    with pytest.raises(LockLost):
+        work()
+
+
+@pytest.mark.sample(1, of="using")
 def test_shared_lock_cannot_become_exclusive(nesting):
     with nesting() as outer, nesting(shared=True) as inner:
         assert inner.token == outer.token

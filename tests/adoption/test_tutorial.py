@@ -231,11 +231,13 @@ def test_examples_of_the_readme_work_in_a_new_project(installed, chromium, tmp_p
         until(lambda: "started observe" in reader.terminals(), "it has started", within_s=WAIT_S)
         with signed_in(reader, chromium, "/concord/", indicator="Polling") as page:
             expect(page.locator("h1")).to_have_text("No problem is known", timeout=WAIT_S * 1000)
+        check_draws_no_warning(reader)
         check_celery_example(reader)
         check_task_example(reader)
         check_lock_example(reader)
         check_atomic_example(reader)
         check_participant_example(reader)
+        check_draws_no_warning(reader)
 
     assert "Traceback" not in reader.terminals()
     assert reader.warnings() == []
@@ -252,6 +254,14 @@ def run_until_error(reader, source, error):
 def roll_back(reader, example):
     """Run an example with an exception at the end of its `with` block."""
     run_until_error(reader, example.text + "    raise ValueError('undo')", "ValueError: undo")
+
+
+def check_draws_no_warning(reader):
+    (reader.folder / "atomic_requests.py").write_text(
+        "from mysite.settings import *\nDATABASES['default']['ATOMIC_REQUESTS'] = True\n"
+    )
+    for settings in ("mysite.settings", "atomic_requests"):
+        reader.run(f"python manage.py check --fail-level WARNING --settings {settings}")
 
 
 def check_celery_example(reader):

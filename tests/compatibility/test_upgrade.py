@@ -170,6 +170,7 @@ class Version:
         environment = {
             "PYTHONPATH": f"{tree}{os.pathsep}{project}",
             "DJANGO_SETTINGS_MODULE": "settings",
+            "RUNS_ON": name,
         }
         with self.log.open("w") as log:
             self.process = subprocess.Popen(

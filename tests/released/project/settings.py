@@ -58,6 +58,8 @@ if SERVERS["version"] != "0.1.0":
         "PEERS": {"peer": {"shared": "p" * 32}},
         "ALERTS": {"EMAIL": ["ops@example.com"]},
     }
+elif os.environ["RUNS_ON"] == "current":
+    COORDINATION["SIGNING"] = {"UNSIGNED": "log"}  # the changelog's step for the calls that wait
 if "ABSENT_STORE" in os.environ:
     COORDINATION["STORES"]["absent"] = {"BACKEND": "redis", "LOCATION": f"unix://{FOLDER}/absent"}
 EMAIL_BACKEND, EMAIL_FILE_PATH = "django.core.mail.backends.filebased.EmailBackend", FOLDER / "mail"

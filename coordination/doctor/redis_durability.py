@@ -1,13 +1,14 @@
-"""Report a Redis store that would reject the data that the settings send to it (E138)."""
+"""Report a Redis store that would reject the data that the settings send to it, or evict locks."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
-from django.core.checks import CheckMessage, Error
+from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 
 from coordination import conf, registry
 from coordination.connections.backend_settings import task_entries
 from coordination.connections.redis.durability import describe_problems, store_problems
+from coordination.connections.redis.server_info import ServerInfo
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import InvalidArgument
 from coordination.runtime import testmode
@@ -15,7 +16,7 @@ from coordination.runtime import testmode
 _DATA = {"queue": "messages", "counter": "counters", "optimistic": "optimistic values"}
 
 
-def check_durability(store: RedisStore) -> Iterator[CheckMessage]:
+def check_durability(store: RedisStore, servers: Iterable[ServerInfo]) -> Iterator[CheckMessage]:
     """Check a store's servers. Raises StoreUnavailable or OutcomeUnknown if none responds."""
     if registry.settings_of(store.alias).is_memory_enough or testmode.active():
         return
@@ -25,6 +26,14 @@ def check_durability(store: RedisStore) -> Iterator[CheckMessage]:
             hint=f"The settings send it {'; '.join(uses)}. If you need this Redis only for locks "
             "or rate limits, send those to a database store instead.",
             id="concord.E138",
+        )
+    elif any(facts.get("maxmemory_policy", "noeviction") != "noeviction" for facts in servers):
+        yield Warning(
+            f"The store {store.alias!r} evicts keys when memory runs low, and so can give a held "
+            "lock to a second caller.",
+            hint="Set maxmemory-policy to noeviction. If the store has no locks, or you accept "
+            'that, add "DURABILITY": "memory" to it.',
+            id="concord.W125",
         )
 
 

@@ -1,13 +1,11 @@
 """Membership when a process or its store is killed or frozen."""
 
-import ctypes
 import math
 import os
 import secrets
 import signal
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator
 
@@ -274,18 +272,6 @@ def test_exiting_process_leaves_at_once(server: object, onlooker: Membership) ->
     assert onlooker.ring().epoch > before
 
 
-def fork_without_hooks(work: Callable[[], bool]) -> int:
-    """Fork without Python's fork hooks, as uWSGI does by default."""
-    pid = int(ctypes.PyDLL(None).fork())
-    if pid == 0:
-        code = 1
-        try:
-            code = 0 if work() else 1
-        finally:
-            os._exit(code)
-    return pid
-
-
 def take_part_in_a_child(parent: Membership) -> bool:
     """Return whether the child is not a member, sees its parent, and can join."""
     if parent.still_member() or set(parent.ring().members) != {"parent"}:
@@ -305,28 +291,34 @@ def test_forked_child_is_not_a_member_but_can_join(onlooker: Membership) -> None
     parent.leave()
 
 
-def test_child_forked_without_hooks_is_not_a_member(
-    own_redis: OwnRedis, settings: Settings
-) -> None:
-    store = {"BACKEND": "redis", "LOCATION": own_redis.url}
-    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}, "DEFAULT": "redis"}
-    parent = Membership("caches")
-    parent.join("parent")
+# This runs in a new process, because Python can crash after such a fork beside another thread.
+FORK_AS_UWSGI = """
+import ctypes, os, sys
+import django
+from django.conf import settings
 
-    # Without hooks, CPython does not reset the GIL in the child, which deadlocks if another thread
-    # was waiting for the GIL. So park the heartbeat thread in a callback during the fork.
-    resume = threading.Event()
+settings.configure(COORDINATION={"STORES": {"redis": sys.argv[1]}, "DEFAULT": "redis"})
+django.setup()
+from coordination.membership.api import Membership
+from coordination.runtime import threads
 
-    def park(_: Ring) -> None:
-        resume.wait()
+parent = Membership("caches")
+parent.join("parent")
+with threads.paused(keep_sessions=True):
+    pid = int(ctypes.PyDLL(None).fork())  # not os.fork, which runs the hooks
+    if pid == 0:
+        print(parent.still_member(), *parent.ring().members)
+        parent.join("child")
+        print(*sorted(parent.ring().members), flush=True)
+        os._exit(0)
+os.waitpid(pid, 0)
+print(parent.still_member())
+"""
 
-    parent.watch(park)
-    try:
-        until(lambda: bool(vars(resume)["_cond"]._waiters), "the heartbeat thread is parked")
-        child = fork_without_hooks(lambda: take_part_in_a_child(parent))
-    finally:
-        resume.set()
 
-    assert succeeded(child)
-    assert parent.still_member()
-    parent.leave()
+def test_child_forked_without_hooks_is_not_a_member(own_redis: OwnRedis) -> None:
+    output = subprocess.check_output(
+        [sys.executable, "-c", FORK_AS_UWSGI, own_redis.url], text=True
+    )
+
+    assert output.splitlines() == ["False parent", "child parent", "True"]

@@ -128,7 +128,8 @@ def test_no_migration_is_missing() -> None:
 
 def test_every_client_reaches_redis_through_its_socket(tmp_path_factory) -> None:
     folder = tmp_path_factory.mktemp("socket")
-    server = OwnRedis(folder, "--unixsocket", f"{folder}/r.sock", "--requirepass", "p@ss")
+    options = ("--unixsocket", f"{folder}/r.sock", "--requirepass", "p@ss", "--appendonly", "yes")
+    server = OwnRedis(folder, *options)
     url = f"unix://:p%40ss@{folder}/r.sock?db=3"
     try:
         outcomes = connect(

@@ -258,7 +258,8 @@ def sweep():
         for _ in range(messages.qsize()):
             message = messages.get(timeout=WAIT_S)
             args, kwargs, _ = message.payload
-            current_app.tasks[message.headers["task"]].apply(args, kwargs, throw=True)
+            task = current_app.tasks[message.headers["task"]]
+            task.apply(args, kwargs, task_id=message.headers["id"], throw=True)
             message.ack()
 
 

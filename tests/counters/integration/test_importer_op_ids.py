@@ -1,5 +1,6 @@
 """The importer remembers the op ids of merged changes for as long as the store does."""
 
+import gc
 import tracemalloc
 
 import pytest
@@ -28,8 +29,13 @@ CHANGES = [(1, f"op-{number}") for number in range(500)]
 def holds_op_ids():
     """Return a function that tells whether many strings from Redis's events are still in memory."""
     only = [tracemalloc.Filter(inclusive=True, filename_pattern=redis_events.__file__)]
+
+    def holds():
+        gc.collect()  # an idle loop allocates too little to start a collection
+        return len(tracemalloc.take_snapshot().filter_traces(only).traces) >= len(CHANGES)
+
     tracemalloc.start()
-    yield lambda: len(tracemalloc.take_snapshot().filter_traces(only).traces) >= len(CHANGES)
+    yield holds
     tracemalloc.stop()
 
 

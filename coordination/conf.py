@@ -22,10 +22,6 @@ STARTED_MS = clock.time_ms()
 """When this process, or the one that it was forked from, loaded its settings."""
 
 
-class UnsafeSettings(ImproperlyConfigured):
-    """The project must not start, because it would move or repeat work, or weaken a guarantee."""
-
-
 @lru_cache(maxsize=1)
 def current() -> Settings:
     """Return the parsed COORDINATION setting. The result is cached until the setting changes.
@@ -33,22 +29,31 @@ def current() -> Settings:
     Raises:
         ImproperlyConfigured: COORDINATION is invalid. The message names the key, value and rule.
     """
-    return parse()
+    try:
+        return _parse()
+    except SettingsError as error:
+        raise ImproperlyConfigured(str(error)) from None
 
 
-def parse() -> Settings:
-    """Like `current`, but cache nothing, so that another app can still change the setting."""
+def check_required_keys() -> None:
+    """Raise ImproperlyConfigured if COORDINATION lacks a key for which no default is safe.
+
+    This caches nothing, so another app can still change the setting.
+    """
+    try:
+        _parse()
+    except MissingSetting as error:
+        raise ImproperlyConfigured(str(error)) from None
+    except SettingsError, ImproperlyConfigured:
+        # E001 and each call report an invalid value. It may be an environment variable that is
+        # not set while an image is built, where `collectstatic` must still work.
+        return
+
+
+def _parse() -> Settings:
     raw = getattr(django_settings, "COORDINATION", {})
     run_isolation.detect()
-    try:
-        return parse_settings(
-            raw,
-            cache_server=_cache_server,
-            databases=django_settings.DATABASES,
-        )
-    except SettingsError as error:
-        kind = UnsafeSettings if isinstance(error, MissingSetting) else ImproperlyConfigured
-        raise kind(str(error)) from None
+    return parse_settings(raw, cache_server=_cache_server, databases=django_settings.DATABASES)
 
 
 def has_node() -> bool:
@@ -59,7 +64,7 @@ def has_node() -> bool:
 def require_node(user: str) -> None:
     """Raise ImproperlyConfigured unless NODE is set. `user` names what needs the broker."""
     if not has_node():
-        raise UnsafeSettings(missing_node(user))
+        raise ImproperlyConfigured(missing_node(user))
 
 
 def is_silenced(name: str) -> bool:

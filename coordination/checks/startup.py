@@ -28,28 +28,17 @@ _PSYCOPG_LEVELS: Final = {
 
 def check_before_start() -> None:
     """Raise ImproperlyConfigured if the project must not start with its settings."""
-    _check_required_keys()
+    conf.check_required_keys()
     for alias, database in django_settings.DATABASES.items():
         _check_isolation_level(alias, database)
     _check_failpoints_are_allowed()
-
-
-def _check_required_keys() -> None:
-    try:
-        conf.parse()
-    except conf.UnsafeSettings:
-        raise
-    except ImproperlyConfigured:
-        # E001 and each call report an invalid value. It may be an environment variable that is
-        # not set while an image is built, where `collectstatic` must still work.
-        return
 
 
 def _check_isolation_level(alias: str, database: Mapping[str, Any]) -> None:
     """Reject a number, such as psycopg2's constants. Only PostgreSQL's backends accept one."""
     level = (database.get("OPTIONS") or {}).get("isolation_level")
     if isinstance(level, int) and not isinstance(level, Enum) and level in _PSYCOPG2_LEVELS:
-        raise conf.UnsafeSettings(
+        raise ImproperlyConfigured(
             f"DATABASES[{alias!r}]['OPTIONS']['isolation_level'] is the number {level}, which "
             f"means {_PSYCOPG2_LEVELS[level]} to psycopg2, but {_PSYCOPG_LEVELS[level]} to psycopg "
             "3, which Django uses once Concord is installed. Add `from psycopg import "
@@ -62,7 +51,7 @@ def _check_isolation_level(alias: str, database: Mapping[str, Any]) -> None:
 
 def _check_failpoints_are_allowed() -> None:
     if failpoints.enabled() and not conf.current().failpoints:
-        raise conf.UnsafeSettings(
+        raise ImproperlyConfigured(
             f"{failpoints.ENVIRONMENT} is set, which enables fault injection: a file in the "
             "directory that this environment variable names could kill this process. Unset it or, "
             "in tests only, set COORDINATION['FAILPOINTS'] = True."

@@ -78,6 +78,7 @@ def project(empty_stores, sqlite_queues, rabbitmq_queues, zookeeper_hosts, setti
         "PEERS": {"far": {"1": "s" * 32}},
         "PARTICIPANTS": [("far.*", "far")],
         "CONTINUATIONS": ["test.*"],
+        "REDACT": "password",  # so that only the encryption hides the argument `secret`
     }
     settings.CACHES = settings.CACHES | {
         name: entry(name) | {"KEY_PREFIX": secrets.token_hex(6)} for name in CACHE_BACKENDS

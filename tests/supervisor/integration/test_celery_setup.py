@@ -184,13 +184,17 @@ def test_without_a_broker_nothing_is_sent_and_callbacks_are_refused(tmp_path):
 
 
 SESSIONS = """
+import json
+
 from celery import shared_task
 from django.db import connection
 from coordination.workers import connection_reuse
 
 connection_reuse.IDLE_MAX_S = 600
 
-def report(fail=False):
+def report(fail=False, signed=None):
+    if signed:  # a call of Concord's tasks carries its arguments in its signature
+        (fail,) = json.loads(signed["text"])["arguments"]["args"]
     with connection.cursor() as cursor:
         cursor.execute("SELECT pg_backend_pid()")
         with open("sessions", "a") as file:

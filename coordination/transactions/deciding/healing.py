@@ -50,7 +50,8 @@ WITH locks AS MATERIALIZED (SELECT * FROM pg_locks), direct AS (
 SELECT pid, query FROM pg_stat_activity WHERE pid IN (
     SELECT pid FROM direct UNION SELECT pid FROM locks WHERE CASE
         WHEN NOT granted AND locktype = 'tuple'
-        THEN pg_blocking_pids(pid) && ARRAY(SELECT pid FROM direct) END)"""
+        THEN pg_blocking_pids(pid) && ARRAY(SELECT pid FROM direct) END);
+SELECT pid FROM pg_stat_activity"""
 
 _ON_SERVER = f"""
 SELECT gid, extract(epoch FROM clock_timestamp() - prepared), database = current_database()
@@ -66,6 +67,8 @@ class StuckCommit:
     obstacle: Obstacle
     waiters: dict[int, str]
     """The queries of the sessions that wait for its locks, by their process ids."""
+    pids: frozenset[int]
+    """The process ids of all sessions. A client that knows another is behind a pooler."""
 
 
 @dataclass(slots=True, eq=False)
@@ -110,10 +113,12 @@ class HealingCheck:
         self.progress[str(name)] = progress
         is_overdue = branch.age_s + clock.monotonic() - self.started_at >= name.limit_ms / 1000
         if is_overdue and progress.obstacle is not None and not progress.is_finished(name.seq):
-            (rows,) = self.sessions.query(branch.using, _WAITERS.format(name=name))
-            waiters = {int(pid): query for pid, query in rows}
+            rows, everyone = self.sessions.query(branch.using, _WAITERS.format(name=name))
             self.stuck[str(name)] = StuckCommit(
-                gid=name.gid, obstacle=progress.obstacle, waiters=waiters
+                gid=name.gid,
+                obstacle=progress.obstacle,
+                waiters={int(pid): query for pid, query in rows},
+                pids=frozenset(int(pid) for (pid,) in everyone),
             )
 
 

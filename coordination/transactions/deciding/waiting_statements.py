@@ -126,9 +126,9 @@ def _on_slow_wait(using: str, raw: Any, started: float) -> None:
 
 
 def _is_waiter(stuck: StuckCommit, raw: Any, statement: WatchedStatement | None) -> bool:
-    if raw.pgconn.backend_pid in stuck.waiters:
-        return True
-    if not held_session.seems_pooled(raw) or statement is None:
+    if (pid := raw.pgconn.backend_pid) in stuck.pids:
+        return pid in stuck.waiters
+    if statement is None:
         return False
     sent = psycopg_patches.sent_query(statement.cursor).encode()[:QUERY_TEXT_MIN]
     return any(query.encode()[:QUERY_TEXT_MIN] == sent for query in stuck.waiters.values())

@@ -10,6 +10,7 @@ from django.db import DatabaseError, OperationalError
 from django.db.transaction import atomic
 
 from coordination import StoreUnavailable, TransactionAborted, counter, queue
+from coordination.connections.django_db import held_session
 from coordination.transactions.block import decided_commit, visibility
 from coordination.transactions.deciding import healing
 from tests.support.connections.pgbouncer import pool
@@ -193,9 +194,13 @@ def test_frozen_caller_loses_at_its_time_limit(tmp_path, settings):
 
 
 @pytest.mark.parametrize("is_pooled", [False, True])
-def test_wait_ends_at_the_time_limit_if_the_decider_is_down(is_pooled, request, tmp_path, settings):
+def test_wait_ends_at_the_time_limit_if_the_decider_is_down(
+    is_pooled, request, tmp_path, settings, monkeypatch
+):
     if is_pooled:
         request.getfixturevalue("pool")
+        # As if the pooler's random number were small enough for a process id, as one in 1,000 is.
+        monkeypatch.setattr(held_session, "seems_pooled", lambda _: False)
     set_time_limit(settings, 2)
     kill_at(DECIDED, checkout, tmp_path)
     unrelated = partial(execute, "bank_a", "INSERT INTO ledger SELECT 2, 0 FROM pg_sleep(4)")

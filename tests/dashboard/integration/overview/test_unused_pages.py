@@ -39,7 +39,7 @@ def bare(settings, monkeypatch):
         ("TASKS", {"default": TASK_BACKEND | {"OPTIONS": {"USING": "typo"}}}, {"task-results"}),
         (
             "COORDINATION",
-            DATABASE_ONLY | {"CELERY_OUTBOX": True},
+            DATABASE_ONLY | {"NODE": "bank", "CELERY_OUTBOX": True},
             {"celery-tasks", "celery-summary"},
         ),
         ("CACHES", {"default": {"BACKEND": "coordination.caches.WriteNotifyCache"}}, {"caches"}),

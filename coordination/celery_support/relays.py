@@ -49,7 +49,7 @@ def is_handling() -> bool:
 
 @contextmanager
 def handling(task: str, request: Fields) -> Iterator[None]:
-    """Judge a received message once, because its task and Celery may change the request."""
+    """Verify a received message once, because its task and Celery may change the request."""
     is_trusted = not carries_calls(task, request) or _is_endorsed(task, request)
     token = _handling.set(_Handling(is_trusted))
     try:

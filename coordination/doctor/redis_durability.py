@@ -24,7 +24,7 @@ def check_durability(store: RedisStore, servers: Iterable[ServerInfo]) -> Iterat
         yield Error(
             describe_problems(store, problems),
             hint=f"The settings send it {'; '.join(uses)}. If you need this Redis only for locks "
-            "or rate limits, send those to a database store instead.",
+            "or rate limits, send that data to a database store instead.",
             id="concord.E138",
         )
     elif any(facts.get("maxmemory_policy", "noeviction") != "noeviction" for facts in servers):

@@ -4,7 +4,7 @@ Each action is recorded in the audit log.
 """
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
@@ -33,9 +33,6 @@ ACTION_TIMEOUT_S: Final = 5.0
 QUERY_TIMEOUT_S: Final = 0.5
 """How long `find` waits for processes to report their copies."""
 KEY_MAX: Final = 500
-
-DeleteValues = Callable[[Sequence[bytes]], list[bool]]
-"""A function that deletes cached values, and returns for each key whether it had a value."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,16 +99,14 @@ def invalidate(
         require_reason(reason)
         _validate_key(key)
         cache = get_cache(alias)
-        remove: DeleteValues = cache.tiers.delete_many
         if isinstance(cache, WriteBackCache):
             cache.tiers.require_readable()
-            remove = cache.tiers.evict_many
         data = {"key": key, "all_below": all_below, "reason": reason.strip()}
         log_action("cache.invalidated", alias, actor=actor, data=data)
         if all_below:
-            removed = _remove_prefix(cache, key, remove)
+            removed = _remove_prefix(cache, key)
         else:
-            (existed,) = remove([cache.name_of(key)])
+            (existed,) = cache.tiers.delete_many([cache.name_of(key)])
             removed = InvalidationResult(values=int(existed), is_complete=True)
         record.after = asdict(removed)
         logger.info("%d values of cache %s invalidated by %s", removed.values, alias, actor)
@@ -233,13 +228,13 @@ def _get_write_migrate_cache(alias: str) -> WriteMigrateCache:
     return cache
 
 
-def _remove_prefix(cache: CoherentCache, prefix: str, remove: DeleteValues) -> InvalidationResult:
+def _remove_prefix(cache: CoherentCache, prefix: str) -> InvalidationResult:
     """Remove the keys with a prefix, page by page. Every process is notified of each removal."""
     deadline, values = clock.monotonic() + ACTION_TIMEOUT_S, 0
     for names in cache.tiers.values.names(cache.name_of(prefix)):
         if clock.monotonic() > deadline:
             return InvalidationResult(values=values, is_complete=False)
-        values += sum(remove(names))
+        values += sum(cache.tiers.delete_many(names))
     return InvalidationResult(values=values, is_complete=True)
 
 

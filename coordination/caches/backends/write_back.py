@@ -6,11 +6,12 @@ Until then, the write is recorded in a journal (a log of pending writes), also i
 import dataclasses
 import logging
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, ClassVar
 
-from django.core.cache.backends.base import default_key_func
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, default_key_func
 from django.db import Error as DatabaseError
 from django.db import connections
 
@@ -22,7 +23,9 @@ from coordination.caches.client.separate_connection import (
     run_outside_transaction,
 )
 from coordination.caches.client.tiers import Tiers
+from coordination.caches.client.write_back import caller_reads
 from coordination.caches.client.write_back.durability import DurabilityGuard
+from coordination.caches.client.write_back.edit_finder import EditFinder
 from coordination.caches.client.write_back.flusher import Flusher
 from coordination.caches.client.write_back.options import (
     WRITE_BACK_KEYS,
@@ -32,7 +35,7 @@ from coordination.caches.client.write_back.options import (
 from coordination.caches.client.write_back.source_adapter import SourceAdapter
 from coordination.caches.client.write_back.tenant_schemas import key_layout
 from coordination.caches.core.partial_writes import after_write
-from coordination.caches.core.types import CacheEntry, StoredValue
+from coordination.caches.core.types import CacheEntry, LocalCopy, StoredValue, ValueVersion
 from coordination.caches.stores.redis.store import SHARDS, pages, prefix_of, shard_of
 from coordination.caches.stores.redis.write_back.journal import WriteBackJournal
 from coordination.caches.stores.redis.write_back.store import EVICTED_MS, JournalValueStore
@@ -75,6 +78,7 @@ class WriteBackTiers(Tiers):
         That object also appends every change to the journal, from which the database is updated.
         """
         self.source_adapter = SourceAdapter(self.journal_options.source, self.codec, self.name)
+        self._edits = EditFinder(self.source_adapter, self.codec)
         values = JournalValueStore(
             store,
             name=self.name,
@@ -84,10 +88,24 @@ class WriteBackTiers(Tiers):
             capacity=self.journal_options.high_water,
             load=self._load,
             can_load=lambda: self.source_adapter.can_load,
+            edits=self._edits,
         )
         self.journal = WriteBackJournal(values)
         self.journal_values = values
         return values
+
+    def find_many(self, keys: Sequence[bytes]) -> dict[bytes, LocalCopy]:
+        """Return the cached values, and remember them for the caller's next `set()`."""
+        found = super().find_many(keys)
+        for key in keys:
+            self._edits.record_read(key, found.get(key))
+        return found
+
+    def local_copy(self, key: bytes) -> LocalCopy | None:
+        """Return the key's fresh local copy, and remember it for the caller's next `set()`."""
+        if (copy := super().local_copy(key)) is not None:
+            self._edits.record_read(key, copy)
+        return copy
 
     def write(self, key: bytes, value: Any, **conditions: Any) -> bool:
         """Write a value to Redis and the journal. Return False if one of the `conditions` failed.
@@ -118,18 +136,35 @@ class WriteBackTiers(Tiers):
             self.source_adapter.check(key, value)
         return super().write_many(values, ttl_ms=ttl_ms, display_key=display_key)
 
-    def evict_many(self, keys: Sequence[bytes]) -> list[bool]:
-        """Remove values from Redis and from local copies, without deleting their database rows.
+    def delete_many(self, keys: Sequence[bytes], **transaction: Any) -> list[bool]:
+        """Remove values from Redis and from local copies, without deleting their rows.
 
-        Return for each key whether it had a cached value. Raises NotSupportedByStore if the cache's
-        SOURCE has no `load` method with which to read the values again.
+        Return for each key whether it had a cached value. Its unflushed changes are still flushed.
         """
-        self.require_readable()
+        if not self.source_adapter.can_load:
+            return super().delete_many(keys, **transaction)
+        return self._remove(keys, partial(self.journal_values.evict, remember_ms=EVICTED_MS))
+
+    def delete_rows(self, keys: Sequence[bytes]) -> list[bool]:
+        """Delete values, and with the next flush their rows. Return as `delete_many` does."""
+        if not self.source_adapter.can_delete:
+            raise NotSupportedByStore(
+                f"Cache {self.name!r} cannot delete rows, because its SOURCE has no delete() "
+                "method. Add one, or call forget() to remove only the cached values.",
+                store=self.name,
+            )
+        return self._remove(keys, self.journal_values.delete_rows)
+
+    def _remove(
+        self,
+        keys: Sequence[bytes],
+        send: Callable[[Sequence[bytes]], list[tuple[bool, ValueVersion]]],
+    ) -> list[bool]:
         existed: list[bool] = []
         for page in pages(keys):
-            with after_write("Some values were evicted", has_written=bool(existed)):
-                evicted = self.journal_values.evict(page, remember_ms=EVICTED_MS)
-            for key, (had_value, version) in zip(page, evicted, strict=True):
+            with after_write("Only some of the keys were removed", has_written=bool(existed)):
+                removed = self._change(page, partial(send, page))
+            for key, (had_value, version) in zip(page, removed, strict=True):
                 self._record_write(key, version)
                 existed.append(had_value)
         return existed
@@ -138,9 +173,8 @@ class WriteBackTiers(Tiers):
         """Raise NotSupportedByStore if the backing storage (SOURCE) has no `load` method."""
         if not self.source_adapter.can_load:
             raise NotSupportedByStore(
-                f"Cache {self.name!r} cannot evict values, because its SOURCE has no load() "
-                "method to read them back. Add one, or use delete(), which also deletes from "
-                "the source.",
+                f"Cache {self.name!r} cannot be invalidated, because its SOURCE has no load() "
+                "method to read the values back. Add one.",
                 store=self.name,
             )
 
@@ -224,7 +258,7 @@ class WriteBackCache(CoherentCache):
     it to the cache's SOURCE.
 
     If the source has a `load` method, a key that is not in Redis is loaded from the source.
-    `timeout` and `clear()` then affect only Redis, while `delete()` also deletes from the source.
+    Only `delete_row()` and `delete_rows()` delete from the source.
     """
 
     tiers_class: ClassVar[type[Tiers]] = WriteBackTiers
@@ -246,28 +280,107 @@ class WriteBackCache(CoherentCache):
         if (layout := key_layout(self.key_func, prefix)) is not None:
             self.tiers.source_adapter.tenant_keys = layout
 
+    def fast_path_copies(self) -> OrderedDict[bytes, LocalCopy]:
+        """Return no copies, because the fast path of `get` would not remember the caller's read."""
+        return OrderedDict()
+
+    async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        """Async version of `get`."""
+        caller_reads.claim_for_task()
+        return await super().aget(key, default, version)
+
+    def has_key(self, key: Any, version: int | None = None) -> bool:
+        """Return whether the key has a value, in Redis or in the source."""
+        with caller_reads.unrecorded():
+            return super().has_key(key, version)
+
+    async def ahas_key(self, key: Any, version: int | None = None) -> bool:
+        """Async version of `has_key`."""
+        with caller_reads.unrecorded():
+            return await super().ahas_key(key, version)
+
+    def close(self, **kwargs: Any) -> None:
+        """Drop the caller's reads. Django calls this after a request, and Celery after a task."""
+        caller_reads.clear()
+
+    def touch(
+        self, key: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> bool:
+        """Set a new timeout for a value, without writing to its row. Return False on a miss."""
+        name, ttl_ms = self._name(key, version), self._ttl_ms(timeout)
+        if ttl_ms == 0:
+            return self.tiers.delete_many([name])[0]
+        return self.tiers.touch(name, ttl_ms=ttl_ms)
+
+    def delete(self, key: Any, version: int | None = None) -> bool:
+        """Remove a cached value, if the source cannot delete rows.
+
+        Otherwise raises NotSupportedByStore: call `forget()` or `delete_row()`.
+        """
+        self._reject_if_rows_can_be_deleted("delete", "delete_row")
+        return super().delete(key, version)
+
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        """Remove cached values, if the source cannot delete rows.
+
+        Otherwise raises NotSupportedByStore: call `forget()` or `delete_rows()`.
+        """
+        self._reject_if_rows_can_be_deleted("delete_many", "delete_rows")
+        super().delete_many(keys, version)
+
+    def incr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        """Move a value to another version. Raises NotSupportedByStore where `delete` does."""
+        self._reject_if_rows_can_be_deleted("incr_version", "delete_row")
+        return super().incr_version(key, delta, version)
+
+    async def aincr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        """Async version of `incr_version`."""
+        self._reject_if_rows_can_be_deleted("incr_version", "delete_row")
+        return await super().aincr_version(key, delta, version)
+
     def delete_on_commit(self, *keys: Any, version: int | None = None) -> None:
         """Delete values when the current transaction commits; see `CoherentCache.delete_on_commit`.
 
-        Raises NotSupportedByStore if the source has `load`, because the rows would be deleted too.
-        Call `forget()` after the commit instead.
+        Raises NotSupportedByStore if the source has `load` or `delete`. Call `forget()` after the
+        commit instead.
         """
-        if self.tiers.source_adapter.can_load:
+        if self.tiers.source_adapter.can_load or self.tiers.source_adapter.can_delete:
             raise NotSupportedByStore(
-                f"Cache {self.tiers.name!r} is write-back, so delete_on_commit() would also "
-                "delete the database rows of these keys. To drop only the cached values, call "
-                "forget() after the commit instead.",
+                f"Cache {self.tiers.name!r} is write-back, and does not support "
+                "delete_on_commit(). After the commit, call forget() to remove only the cached "
+                "values, or delete_rows() to delete their rows too.",
                 store=self.tiers.name,
             )
         super().delete_on_commit(*keys, version=version)
+
+    def delete_row(self, key: Any, version: int | None = None) -> bool:
+        """Delete a value, and with the next flush its row and all that cascades from it.
+
+        Return whether the value was cached. Raises NotSupportedByStore if the source has no
+        `delete` method.
+        """
+        return self.tiers.delete_rows([self._name(key, version)]) == [True]
+
+    async def adelete_row(self, key: Any, version: int | None = None) -> bool:
+        """Async version of `delete_row`."""
+        return await self._with_keys([key], version, lambda: self.delete_row(key, version))
+
+    def delete_rows(self, keys: Iterable[Any], version: int | None = None) -> None:
+        """Delete several values and their rows, as `delete_row` does, 1,000 per round trip."""
+        self.tiers.delete_rows([self._name(key, version) for key in keys])
+
+    async def adelete_rows(self, keys: Iterable[Any], version: int | None = None) -> None:
+        """Async version of `delete_rows`."""
+        key_list = list(keys)
+        await self._with_keys(key_list, version, lambda: self.delete_rows(key_list, version))
 
     def forget(self, *keys: Any) -> None:
         """Evict keys from the cache, so that the next read loads them from the cache's SOURCE.
 
         Call this after changing or deleting their rows directly. Reads still return an unflushed
-        write. Raises NotSupportedByStore if the source has no `load` method.
+        write. If the source has no `load` method, reads miss instead.
         """
-        self.tiers.evict_many([self._name(key, None) for key in keys])
+        self.tiers.delete_many([self._name(key, None) for key in keys])
 
     async def aforget(self, *keys: Any) -> None:
         """Async version of `forget`: evict keys, so that the next read loads them from SOURCE."""
@@ -300,8 +413,19 @@ class WriteBackCache(CoherentCache):
         A write-back operation may have to load a value from the database, or wait for space in a
         full journal. The thread's database connections are closed afterwards.
         """
+        caller_reads.claim_for_task()
         calls += self._calls(self.tiers.journal_options.wait_ms)
         return await super().in_thread(lambda: run_and_close_connections(call), calls=calls)
+
+    def _reject_if_rows_can_be_deleted(self, method: str, row_method: str) -> None:
+        """Raise, because the caller may mean either to invalidate a key or to delete its row."""
+        if self.tiers.source_adapter.can_delete:
+            raise NotSupportedByStore(
+                f"Cache {self.tiers.name!r} is write-back, so {method}() could mean the cached "
+                f"value or its database row. Call forget() to remove only the value, or "
+                f"{row_method}() to delete the row too.",
+                store=self.tiers.name,
+            )
 
     def _wait_ms(self, wait: Any) -> int:
         if wait is None:

@@ -85,6 +85,8 @@ class CacheDeadLetter(models.Model):
     payload = models.BinaryField(null=True)
     # Whether a retry must not create the row.
     is_update = models.BooleanField(db_default=False)
+    # The names of the changed fields, separated by spaces, or null for the whole value.
+    changed_fields = models.TextField(null=True)
     # The error's text. It is encrypted like the payload, because errors often quote the value.
     reason = models.TextField()
     # The flusher retries the change a limited number of times.

@@ -30,11 +30,11 @@ def run(cache, steps):
         "set": lambda: cache.set(KEY, 7),
         "add": lambda: cache.add(KEY, 7),
         "get": lambda: cache.get(KEY),
-        "delete": lambda: cache.delete(KEY),
+        "delete": lambda: cache.delete_row(KEY),
         "forget": lambda: cache.forget(KEY),
         "clear": cache.clear,
         "flush": cache.flush,
-        "delete_row": Product.objects.all().delete,
+        "outside_delete": Product.objects.all().delete,
     }
     for step in steps.split():
         actions[step]()
@@ -45,13 +45,13 @@ def run(cache, steps):
 @pytest.mark.parametrize(
     "steps",
     [
-        "incr delete_row forget",
-        "touch delete_row forget",
-        "set clear set delete_row",
-        "delete_row incr",
-        "delete_row forget set",
-        "incr delete_row forget incr",
-        "delete set flush incr delete_row forget",
+        "incr outside_delete forget",
+        "touch outside_delete forget",
+        "set clear set outside_delete",
+        "outside_delete incr",
+        "outside_delete forget set",
+        "incr outside_delete forget incr",
+        "delete set flush incr outside_delete forget",
     ],
 )
 def test_deleted_row_stays_deleted(cache, steps):
@@ -69,9 +69,9 @@ def test_deleted_row_stays_deleted(cache, steps):
     [
         "incr delete set",
         "forget delete flush set forget",
-        "delete_row forget get set",
-        "delete_row forget add",
-        "delete_row forget clear set",
+        "outside_delete forget get set",
+        "outside_delete forget add",
+        "outside_delete forget clear set",
     ],
 )
 def test_key_without_a_value_creates_its_row(cache, steps):

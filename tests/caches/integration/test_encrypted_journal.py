@@ -61,7 +61,7 @@ def test_new_write_replaces_an_undecryptable_change(open_cache: Open, use_keys: 
     cache.set("product:1", row(name="lost"))
     use_keys("a")
     for _ in range(5):  # the repair is beyond the flusher's first batch
-        cache.delete("product:1")
+        cache.delete_row("product:1")
     cache.set("product:1", row(name="repaired"))
     assert cache.flush()
     assert (Product.objects.get().name, balance(cache).missing) == ("repaired", 0)
@@ -82,6 +82,23 @@ def test_update_of_an_undecryptable_creation_creates_the_row(
     flusher.step()
 
     assert Product.objects.get().name == "repaired"
+
+
+def test_later_change_writes_the_fields_of_an_undecryptable_one(
+    open_cache: Open, use_keys: UseKeys
+) -> None:
+    Product.objects.create(id=1)
+    cache = open_cache()
+    use_keys("old")
+    cache.set("product:1", cache.get("product:1") | {"price": 2})
+    use_keys("new", "old")
+    cache.set("product:1", cache.get("product:1") | {"stock": 3})
+    Product.objects.update(name="outside")
+    use_keys("new")
+
+    assert cache.flush()
+
+    assert Product.objects.values_list("name", "price", "stock").get() == ("outside", 2, 3)
 
 
 def test_journal_is_reported_until_it_is_flushed(

@@ -64,7 +64,7 @@ def test_the_balance_counts_every_acknowledged_change(open_cache: Open) -> None:
         cache.set(f"product:{number % 7}", row(stock=number))
     assert cache.flush()
     cache.set("product:1", row(stock=1))
-    cache.delete("product:2")
+    cache.delete_row("product:2")
 
     found = balance(cache)
 

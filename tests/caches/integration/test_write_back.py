@@ -71,10 +71,10 @@ def test_reads_do_not_wait_forever_for_the_database(
 def test_only_the_last_change_of_a_key_is_written(open_cache: Open) -> None:
     cache = open_cache()
     cache.set("product:1", row(name="first"))
-    cache.delete("product:1")
+    cache.delete_row("product:1")
     cache.set("product:1", row(name="second"))
     cache.set("product:2", row())
-    cache.delete("product:2")
+    cache.delete_row("product:2")
 
     assert cache.flush()
 
@@ -140,8 +140,6 @@ def test_forget_reloads_the_row(open_cache: Open) -> None:
     Product.objects.update(name="new")
     cache.forget("product:1", "product:2")
     assert cache.get("product:1")["name"] == "new"
-    with pytest.raises(NotSupportedByStore, match=r"load\(\)"):
-        open_cache("tests.support.shop.sources.Sink").forget("product:1")
 
 
 class Lite(Offers):
@@ -205,7 +203,7 @@ def test_unflushed_change_is_read_from_the_journal(
     Product.objects.create(id=2, name="a", stock=3)
     cache = open_cache("tests.support.shop.sources.Stocks", MAX_STALENESS=0)
     cache.set("stock:1", 4)
-    cache.delete("stock:2")
+    cache.delete_row("stock:2")
 
     assert evict(cache) == 1
     assert cache.get("stock:1") == 4

@@ -36,7 +36,7 @@ def check_direct_change(products, model, rename_product):
     rename_product(7, "green tea")
     assert products.get("product:7") == {"name": "green tea", "price": 13}
 
-    products.delete("product:7")
+    products.delete_row("product:7")
     assert products.flush()
     assert not model.objects.exists()
 

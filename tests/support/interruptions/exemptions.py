@@ -10,7 +10,7 @@ EXEMPT = {
         Continuation.failure_site Failure.context
         Continuation.decrypted Continuation.request dead_letters.rea* queue.require
         distributed_transaction.enlist FencedQuerySet.fenced Membership.still_member
-        QueueBackend.queue ModelSource.verify WriteNotifyCache.close lock.register_scripts
+        QueueBackend.queue ModelSource.verify *Cache.close lock.register_scripts
         QueueBackend.accepted_nodes consumer periodic distributed_atomic distributed_atomic.__call__
         AtomicTransaction.* *.column_names get_cache *Cache.reading report_progress
         task_options once
@@ -24,6 +24,7 @@ EXEMPT = {
     """,
     "It only passes its arguments to a call that has a row.": """
         Grant.*release Grant.*renew Delivery.* MultiLock.__* ack.__call__
+        WriteBackCache.*incr_version
         WriteMigrateCache.delete_on_commit SharedDatabaseScheduler.reserve
     """,
     "It is Django's own query, or Django's code around a write that has a row.": """

@@ -39,10 +39,14 @@ class Misspelt(ModelSource):
 
 
 class Sink:
-    """Accepts every write and has no `load`, so the cache behaves like an ordinary one."""
+    """Accepts every write and has no `load` or `delete`, so the cache is an ordinary one."""
 
     def store(self, batch: Mapping[str, Any]) -> None:
         """Discard the values."""
+
+
+class DeletingSink(Sink):
+    """Also accepts the deletion of rows."""
 
     def delete(self, batch: Sequence[str]) -> None:
         """Do nothing."""

@@ -24,8 +24,9 @@ from django.db import connections, transaction
 from django.db.models import QuerySet
 
 from coordination import failpoints
-from coordination.caches.client.write_back.source_adapter import KeyChange, SourceAdapter
+from coordination.caches.client.write_back.source_adapter import Evictions, KeyChange, SourceAdapter
 from coordination.caches.client.write_back.undecryptable import DecryptionFilter, decryption_error
+from coordination.caches.core.field_changes import Fields, format_fields, parse_fields, union
 from coordination.caches.core.types import cache_context
 from coordination.caches.stores.redis.store import SHARDS
 from coordination.caches.stores.redis.write_back.journal import (
@@ -91,6 +92,7 @@ class RetriedChange(NamedTuple):
     key: bytes
     payload: bytes | None
     is_update: bool
+    fields: Fields
 
 
 class RejectedChange[C: KeyChange](NamedTuple):
@@ -107,11 +109,13 @@ class RejectedChange[C: KeyChange](NamedTuple):
 
 
 class Unwritten[C: KeyChange](NamedTuple):
-    """The changes of a batch that did not reach the database."""
+    """The changes of a batch whose values the database does not have afterwards."""
 
     rejected: Sequence[RejectedChange[C]] = ()
     discarded: Sequence[bytes] = ()
     """The keys of updates whose rows have been deleted."""
+    outdated: Sequence[bytes] = ()
+    """The keys whose values lack other writers' changes to their rows."""
 
 
 class Flusher:
@@ -159,7 +163,7 @@ class Flusher:
             return 0
         failpoints.hit("cache-flush.read")
         try:
-            rejected, discarded = self._write(entries)
+            rejected, discarded, outdated = self._write(entries)
         except ShardLeaseLost:
             self._renew_at = 0.0
             return 0
@@ -169,7 +173,7 @@ class Flusher:
         failpoints.hit("cache-flush.commit.after")
         if not self._journal.acknowledge(self._leases, entries):
             self._renew_at = 0.0
-        self._evict([*_conflicting_keys(rejected), *discarded])
+        self._evict([*_conflicting_keys(rejected), *discarded, *outdated])
         _log_discarded(discarded)
         self._adjust_batch_size(entries, clock.monotonic() - now)
         for each in rejected:
@@ -207,7 +211,7 @@ class Flusher:
             # Read them again, now that the watermark lock keeps other flushers from deleting them.
             retried = {row.key.encode(): row for row in _decryptable(dead_letter_rows)}
             changes = [_retried_change(row) for row in retried.values()]
-            rejections, discarded = self._apply(changes, isolate_errors=True)
+            rejections, discarded, outdated = self._apply(changes, isolate_errors=True)
             rejected_keys = {rejection.change.key for rejection in rejections}
             for key, row in retried.items():
                 if key in rejected_keys:
@@ -217,7 +221,7 @@ class Flusher:
                     row.delete(using=dead_letter_rows.db)
         exhausted = [key for key in rejected_keys if retried[key].attempts >= ATTEMPTS_MAX]
         # Evict conflicts again, because the flusher that found them may have died before it did so.
-        self._evict([*_conflicting_keys(rejections), *exhausted, *discarded])
+        self._evict([*_conflicting_keys(rejections), *exhausted, *discarded, *outdated])
         _log_discarded(discarded)
         for each in rejections:
             self._capture(each, attempt=retried[each.change.key].attempts)
@@ -249,7 +253,7 @@ class Flusher:
             self._batch_size = min(ROWS_MAX, self._batch_size * 2)
 
     def _evict(self, keys: Sequence[bytes]) -> None:
-        """Evict keys whose changes the database rejected, so that reads load their rows again.
+        """Evict keys whose values differ from the database's, so that reads load their rows again.
 
         Does nothing if the cache's SOURCE has no `load` method.
         """
@@ -282,8 +286,7 @@ class Flusher:
             ]
             unwritten: Unwritten[JournalEntry] = Unwritten()
             if unflushed:
-                uncreated = self._delete_superseded_dead_letters(unflushed)
-                latest = _latest_changes(unflushed, uncreated=uncreated)
+                latest = self._absorb_dead_letters(_latest_changes(unflushed))
                 unwritten = self._apply(latest, isolate_errors=isolate_errors)
                 self._save_dead_letters(unwritten.rejected)
                 self._advance_watermarks(watermark_rows, unflushed)
@@ -317,11 +320,12 @@ class Flusher:
         repeatedly to find the changes that fail, and the other changes are written.
         """
         if not isolate_errors:
-            return Unwritten(discarded=self._call_source(changes))
+            discarded, outdated = self._call_source(changes)
+            return Unwritten(discarded=discarded, outdated=outdated)
         using = self._source_adapter.using
         try:
             with transaction.atomic(using=using):
-                discarded = self._call_source(changes)
+                discarded, outdated = self._call_source(changes)
                 # Django's foreign keys are deferred, so they would only be checked at the commit.
                 connections[using].check_constraints()
         except Exception as error:
@@ -335,13 +339,14 @@ class Flusher:
             return Unwritten(
                 rejected=[*first.rejected, *second.rejected],
                 discarded=[*first.discarded, *second.discarded],
+                outdated=[*first.outdated, *second.outdated],
             )
-        return Unwritten(discarded=discarded)
+        return Unwritten(discarded=discarded, outdated=outdated)
 
     @attempt_in_worker
-    def _call_source(self, changes: Sequence[KeyChange]) -> list[bytes]:
+    def _call_source(self, changes: Sequence[KeyChange]) -> Evictions:
         try:
-            discarded = self._source_adapter.write(changes)
+            evictions = self._source_adapter.write(changes)
         except Exception as error:
             if _is_row_error(error):
                 raise  # captured once the failing change is found
@@ -349,14 +354,14 @@ class Flusher:
             self._source_adapter.capture_failure(error, "flush", attempt=self._failed_writes)
             raise
         self._failed_writes = 0
-        return discarded
+        return evictions
 
     def _capture(self, rejected: RejectedChange[Any], *, attempt: int) -> None:
         key = _storable_key(rejected.change.key)
         self._source_adapter.capture_failure(rejected.error, "flush", attempt=attempt, key=key)
 
-    def _delete_superseded_dead_letters(self, entries: Iterable[JournalEntry]) -> set[bytes]:
-        """Delete the dead letters of these entries' keys. Return the keys of rejected creations."""
+    def _absorb_dead_letters(self, latest: Sequence[JournalEntry]) -> Sequence[JournalEntry]:
+        """Delete the dead letters of these changes' keys, and add their work to the changes."""
         from coordination.caches.stores.tables import CacheDeadLetter
 
         journal = self._leases.journal
@@ -369,13 +374,18 @@ class Flusher:
             )
             dead_keys = {key for (key,) in cursor.fetchall()}
         if not dead_keys:
-            return set()
-        keys = {_storable_key(entry.key): entry.key for entry in entries if not entry.is_skipped}
-        superseded = dead_letter_rows.filter(key__in=dead_keys & keys.keys())
-        creations = superseded.filter(is_update=False, payload__isnull=False)
-        uncreated = {keys[key] for key in creations.values_list("key", flat=True)}
+            return latest
+        changes = {_storable_key(entry.key): entry for entry in latest}
+        superseded = dead_letter_rows.filter(key__in=dead_keys & changes.keys())
+        for row in superseded:
+            rejected, entry = _retried_change(row), changes[row.key]
+            is_creation = rejected.payload is not None and not rejected.is_update
+            fields = self._source_adapter.surviving_fields(rejected, entry)
+            changes[row.key] = entry._replace(
+                is_update=entry.is_update and not is_creation, fields=union(entry.fields, fields)
+            )
         superseded.delete()
-        return uncreated
+        return list(changes.values())
 
     def _save_dead_letters(self, rejected: Iterable[RejectedChange[JournalEntry]]) -> None:
         from coordination.caches.stores.tables import CacheDeadLetter
@@ -388,6 +398,7 @@ class Flusher:
                 number=each.change.number,
                 payload=each.change.payload,
                 is_update=each.change.is_update,
+                changed_fields=format_fields(each.change.fields),
                 reason=CacheDeadLetter.reason_column(each.reason),
                 # A key with NUL is stored escaped, and a retry would write to that other key.
                 attempts=ATTEMPTS_MAX if b"\0" in each.change.key else 1,
@@ -418,16 +429,23 @@ class Flusher:
         watermarks.save_rows(self._source_adapter.using, changed)
 
 
-def _latest_changes(
-    entries: Sequence[JournalEntry], *, uncreated: set[bytes]
-) -> list[JournalEntry]:
-    """Return each key's last change. It may create the row if a change that it replaces could."""
-    latest = {entry.key: entry for entry in entries if not entry.is_skipped}
-    creatable = uncreated | {entry.key for entry in entries if not entry.is_update}
-    return [
-        entry._replace(is_update=False) if entry.is_update and key in creatable else entry
-        for key, entry in latest.items()
-    ]
+def _latest_changes(entries: Sequence[JournalEntry]) -> list[JournalEntry]:
+    """Return each key's last change, which takes over the work of the changes that it replaces.
+
+    It writes their fields too, and may create the row if one of them could.
+    """
+    latest: dict[bytes, JournalEntry] = {}
+    for entry in entries:
+        if entry.is_skipped:
+            continue
+        if (earlier := latest.get(entry.key)) is None:
+            latest[entry.key] = entry
+        else:
+            latest[entry.key] = entry._replace(
+                is_update=earlier.is_update and entry.is_update,
+                fields=union(earlier.fields, entry.fields),
+            )
+    return list(latest.values())
 
 
 def _log_discarded(keys: Sequence[bytes]) -> None:
@@ -459,7 +477,7 @@ def _decryptable(dead_letter_rows: QuerySet[CacheDeadLetter]) -> list[CacheDeadL
 
 def _retried_change(row: CacheDeadLetter) -> RetriedChange:
     payload = None if row.payload is None else bytes(row.payload)
-    return RetriedChange(row.key.encode(), payload, row.is_update)
+    return RetriedChange(row.key.encode(), payload, row.is_update, parse_fields(row.changed_fields))
 
 
 def _conflicting_keys(rejected: Iterable[RejectedChange[Any]]) -> list[bytes]:

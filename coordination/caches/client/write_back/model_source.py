@@ -1,7 +1,7 @@
 """Sources of write-back caches: the interface, and `ModelSource` for the rows of a Django model.
 
-`OPTIONS["SOURCE"]` names a class with `store` and `delete` methods, and optionally `load` to read
-keys on a cache miss.
+`OPTIONS["SOURCE"]` names a class with a `store` method, and optionally `load` to read keys on a
+cache miss and `delete` to delete rows.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from django.core.exceptions import FieldDoesNotExist
 from django.db import connections, models
 from django.utils.module_loading import import_string
 
-from coordination.caches.stores.database.bulk_upsert import BulkUpsert
+from coordination.caches.core.field_changes import ChangedRow
+from coordination.caches.stores.database.bulk_upsert import BulkUpsert, Row
 from coordination.caches.stores.database.version_conflicts import (
     VERSION_FIELD,
     check_row_versions,
@@ -31,10 +32,10 @@ DEFAULT = "default"
 class WriteBackSource(Protocol):
     """The interface of a write-back cache's SOURCE, the backing storage that it flushes to.
 
-    `load`, `check` and `using` are optional. `using` is the alias of the source's database and
-    defaults to "default". Writes to that database happen exactly once, because `store` and `delete`
-    run in the transaction that records the flush's progress. Their other side effects can be
-    repeated after a crash.
+    `load`, `delete`, `check` and `using` are optional. `using` is the alias of the source's
+    database and defaults to "default". Writes to that database happen exactly once, because `store`
+    and `delete` run in the transaction that records the flush's progress. Their other side effects
+    can be repeated after a crash.
     """
 
     def store(self, batch: Mapping[str, Any]) -> None:
@@ -45,7 +46,7 @@ class WriteBackSource(Protocol):
         """
 
     def delete(self, batch: Sequence[str]) -> None:
-        """Delete keys. Some of them may not exist."""
+        """Delete the rows of keys, for the cache's `delete_row()`. Some of them may not exist."""
 
 
 class ModelSource:
@@ -58,7 +59,8 @@ class ModelSource:
 
     If `fields` is a single name, the value is that field's instead of a dict, and `incr` works.
     Writing a key that has no value creates its row, with the defaults of the other fields. A change
-    to an existing value only updates the row, and is discarded if the row has been deleted.
+    to an existing value writes only the changed fields, and is discarded if the row has been
+    deleted.
     """
 
     model: ClassVar[type[models.Model] | str]
@@ -79,17 +81,14 @@ class ModelSource:
         }
 
     def store(self, batch: Mapping[str, Any]) -> None:
-        """Insert or update a row for each key."""
+        """Insert a row for each key, or update the row's changed fields."""
         values = {self._parse_key(key): value for key, value in batch.items()}
         if self._checks_version:
             read_versions = {
                 key: value[VERSION_FIELD] for key, value in values.items() if VERSION_FIELD in value
             }
             check_row_versions(self._rows, self._unique_field.attname, read_versions)
-        rows = [
-            (key, *((value,) if self._is_single_field else map(value.get, self._written_fields)))
-            for key, value in values.items()
-        ]
+        rows = [self._row(key, value) for key, value in values.items()]
         self._upsert.run(connections[self.using], rows)
 
     def delete(self, batch: Sequence[str]) -> None:
@@ -151,6 +150,14 @@ class ModelSource:
         # A subclass may load a default for a key that never had a row.
         defaults = self.load(missing) if missing else {}
         return [key for key in missing if key not in defaults]
+
+    def _row(self, key: Any, value: Any) -> Row:
+        if self._is_single_field:
+            return Row(key, (value,), (0,))
+        names = self._written_fields
+        is_partial = isinstance(value, ChangedRow)
+        changed = (at for at, name in enumerate(names) if not is_partial or value.is_changed(name))
+        return Row(key, [value.get(name) for name in names], tuple(changed))
 
     def _value(self, values: Sequence[Any]) -> Any:
         return (
@@ -258,9 +265,8 @@ def load_source(source_option: Any) -> Any:
             ) from error
     if isinstance(source, type):
         source = source()
-    for method in ("store", "delete"):
-        if not callable(getattr(source, method, None)):
-            raise InvalidArgument(f"SOURCE {source_option!r} must have a `{method}` method.")
+    if not callable(getattr(source, "store", None)):
+        raise InvalidArgument(f"SOURCE {source_option!r} must have a `store` method.")
     if isinstance(source, ModelSource):
         source.verify()
     return source

@@ -65,7 +65,7 @@ def parse_journal_options(raw: Mapping[str, object]) -> JournalOptions:
     if not source:
         raise SettingsError(
             f"{OPTIONS_PATH}['SOURCE'] is required. Set it to the dotted path of a ModelSource, "
-            "or of any class with `store` and `delete` methods."
+            "or of any class with a `store` method."
         )
     journal = section(raw, "JOURNAL", OPTIONS_PATH, JOURNAL_KEYS)
     journal_path = f"{OPTIONS_PATH}['JOURNAL']"

@@ -9,12 +9,13 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from coordination.caches.client.serialization import Codec
 from coordination.caches.client.write_back import tenant_schemas
 from coordination.caches.client.write_back.database_reads import database_reads
 from coordination.caches.client.write_back.model_source import DEFAULT, ModelSource, load_source
+from coordination.caches.core.field_changes import ChangedRow, Fields, differing_fields, is_same
 from coordination.exceptions import InvalidArgument
 from coordination.security.failures import PERSISTENT_ATTEMPT, FailureSite, capture
 
@@ -32,6 +33,18 @@ class KeyChange(Protocol):
 
     @property
     def is_update(self) -> bool: ...
+
+    @property
+    def fields(self) -> Fields: ...
+
+
+class Evictions(NamedTuple):
+    """The keys whose cached values differ from their rows after a flush."""
+
+    discarded: list[bytes]
+    """The keys of updates whose rows have been deleted."""
+    outdated: list[bytes]
+    """The keys whose rows have other writers' changes."""
 
 
 class SourceAdapter:
@@ -83,6 +96,16 @@ class SourceAdapter:
         """Whether the cache's backing storage (SOURCE) has a `load` method for reading values."""
         return callable(getattr(self.source, "load", None))
 
+    @cached_property
+    def can_delete(self) -> bool:
+        """Whether the source has a `delete` method for deleting rows."""
+        return callable(getattr(self.source, "delete", None))
+
+    @cached_property
+    def has_fields(self) -> bool:
+        """Whether values are dicts of a row's fields, of which a flush writes the changed ones."""
+        return self._is_model_source and not self.source._is_single_field
+
     def check(self, key: bytes, value: Any) -> None:
         """Raise InvalidArgument if the cache's backing storage (SOURCE) would reject the value."""
         check: Callable[[str, Any], None] | None = getattr(self.source, "check", None)
@@ -109,10 +132,8 @@ class SourceAdapter:
                 payloads[names[name]] = self._codec.encode(value, names[name], display_key=name)[0]
         return payloads
 
-    def write(self, changes: Iterable[KeyChange]) -> list[bytes]:
+    def write(self, changes: Iterable[KeyChange]) -> Evictions:
         """Apply writes and deletions, at most one per key, to the backing storage (SOURCE).
-
-        Return the keys whose updates were discarded, because their rows have been deleted.
 
         Raises ValueError if a payload can no longer be deserialized, and LookupError if a tenant's
         table is missing. Errors of the source propagate.
@@ -120,14 +141,33 @@ class SourceAdapter:
         by_schema: defaultdict[str | None, list[KeyChange]] = defaultdict(list)
         for change in changes:
             by_schema[self._schema(change.key)].append(change)
-        discarded = []
+        evictions = Evictions([], [])
         for schema, schema_changes in by_schema.items():
             if schema is not None:
                 table = self.source._model._meta.db_table if self._is_model_source else ""
                 tenant_schemas.check_exists(schema, self.using, table=table)
             with tenant_schemas.use_schema(schema, self.using):
-                discarded += self._write(schema_changes)
-        return discarded
+                discarded, outdated = self._write(schema_changes)
+            evictions.discarded.extend(discarded)
+            evictions.outdated.extend(outdated)
+        return evictions
+
+    def surviving_fields(self, rejected: KeyChange, later: KeyChange) -> Fields:
+        """Return the fields of a rejected change that a later value of its key still contains.
+
+        It contains none if it was loaded from the row, after the rejected value had been evicted.
+        """
+        if rejected.payload is None or later.payload is None:
+            return frozenset()
+        try:
+            before = self._codec.value(rejected.payload, rejected.key)
+            after = self._codec.value(later.payload, later.key)
+        except Exception:  # noqa: BLE001  a serializer can raise anything
+            return rejected.fields
+        if not self.has_fields or not isinstance(before, Mapping):
+            return rejected.fields if is_same(before, after) else frozenset()
+        fields = frozenset(before) if rejected.fields is None else rejected.fields
+        return fields - differing_fields(before, after)
 
     def capture_failure(
         self, error: Exception, step: str, *, attempt: int = 1, key: str = ""
@@ -144,29 +184,63 @@ class SourceAdapter:
         is_final = site.dead_letter if key else attempt == PERSISTENT_ATTEMPT
         capture(error, site, log=logger, is_final=is_final)
 
-    def _write(self, changes: Iterable[KeyChange]) -> list[bytes]:
-        stored = {}
-        removed = []
-        updated = {}
-        for change in changes:
-            name = self._source_key(change.key)
-            if change.payload is None:
-                removed.append(name)
-                continue
-            stored[name] = self._deserialize(change.payload, change.key)
-            if change.is_update:
-                updated[name] = change.key
+    def _write(self, changes: Iterable[KeyChange]) -> Evictions:
+        by_name = {self._source_key(change.key): change for change in changes}
+        values = {
+            name: self._deserialize(change.payload, change.key)
+            for name, change in by_name.items()
+            if change.payload is not None
+        }
         # Delete first, so that the new rows can reuse unique values of the deleted ones.
-        if removed:
+        if removed := [name for name in by_name if name not in values]:
             self.source.delete(removed)
         discarded = []
+        updated = {name: value for name, value in values.items() if by_name[name].is_update}
         if updated and self._is_model_source and self.can_load:
-            for name in self.source._find_deleted({name: stored[name] for name in updated}):
-                del stored[name]
-                discarded.append(updated[name])
-        if stored:
-            self.source.store(stored)
-        return discarded
+            for name in self.source._find_deleted(updated):
+                del values[name]
+                discarded.append(by_name[name].key)
+        batch = {}
+        for name, value in values.items():
+            change = by_name[name]
+            if change.fields is None:
+                batch[name] = value
+            elif change.fields or not change.is_update:
+                batch[name] = ChangedRow(value, change.fields) if self.has_fields else value
+        if batch:
+            self.source.store(batch)
+        partial = {name: by_name[name] for name in values if by_name[name].fields is not None}
+        return Evictions(discarded, self._find_outdated(partial, values))
+
+    def _find_outdated(
+        self, changes: Mapping[str, KeyChange], values: Mapping[str, Any]
+    ) -> list[bytes]:
+        """Return the keys whose rows differ from their values in a field that was not written."""
+        if not changes or not self.can_load:
+            return []
+        rows = self.source.load(list(changes))
+        return [
+            change.key
+            for name, change in changes.items()
+            if name not in rows or self._is_outdated(change, values[name], rows[name])
+        ]
+
+    def _is_outdated(self, change: KeyChange, value: Any, row: Any) -> bool:
+        def differs(loaded: Any) -> bool:
+            if not self.has_fields:
+                return not is_same(value, loaded)
+            # A flush changes the version, while the value keeps the one that was read.
+            ignored = self.source._optional_fields.union(change.fields)
+            return not differing_fields(value, loaded) <= ignored
+
+        if not differs(row):
+            return False
+        # The serializer may be the cause, such as JSON with a Decimal.
+        try:
+            payload, _ = self._codec.encode(row, change.key, display_key=change.key)
+        except InvalidArgument:
+            return True
+        return differs(self._codec.value(payload, change.key))
 
     def _deserialize(self, payload: bytes, key: bytes) -> Any:
         try:

@@ -8,6 +8,7 @@ import logging
 from collections.abc import Sequence
 
 from coordination.caches.client.write_back.source_adapter import KeyChange
+from coordination.caches.core.field_changes import union
 from coordination.caches.core.types import cache_context
 from coordination.caches.stores.redis.write_back.journal import JournalEntry, WriteBackJournal
 from coordination.exceptions import DecryptionFailed
@@ -49,14 +50,15 @@ class DecryptionFilter:
             self._logged[entry.shard] = entry.number
             logger.error(
                 "Shard %d of a write-back journal is not flushed, and its changes are kept. %s "
-                "If the value is lost, set or delete that cache key.",
+                "If the value is lost, call set() or delete_row() for that cache key.",
                 entry.shard,
                 error,
             )
 
 
 def _superseded(entry: JournalEntry, latest: JournalEntry) -> JournalEntry:
-    if latest.is_update and not entry.is_update:  # Only `entry` can create the row.
+    is_only_creation = latest.is_update and not entry.is_update
+    if is_only_creation or union(entry.fields, latest.fields) != latest.fields:
         return entry._replace(payload=latest.payload)
     return entry._replace(is_skipped=True)
 

@@ -7,10 +7,11 @@ and an expression for every value, which takes several times as long.
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from datetime import date, datetime
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from django.db import models
@@ -31,8 +32,18 @@ WHERE existing.{unique} = excluded.{unique}
 INSERT = """
 INSERT INTO {table} AS existing ({names}) SELECT * FROM unnest({arrays}) AS excluded ({names})
 WHERE NOT EXISTS (SELECT FROM {table} AS known WHERE known.{unique} = excluded.{unique})
-ON CONFLICT ({unique}) DO UPDATE SET {changes}
+ON CONFLICT ({unique}) DO {on_conflict}
 """
+
+
+class Row(NamedTuple):
+    """One row for `BulkUpsert`."""
+
+    key: Any
+    """The value of the unique field."""
+    values: Sequence[Any]
+    changed: tuple[int, ...]
+    """The indexes of the `values` to write if the row exists."""
 
 
 class BulkUpsert:
@@ -53,21 +64,29 @@ class BulkUpsert:
         self._other_fields = [field for field in others if field not in self._auto_now_fields]
         self._is_versioned = version_conflicts.is_versioned(model)
 
-    def run(self, connection: BaseDatabaseWrapper, rows: Sequence[Sequence[Any]]) -> None:
-        """Update or insert the rows.
+    def run(self, connection: BaseDatabaseWrapper, rows: Sequence[Row]) -> None:
+        """Update the changed fields of the rows that exist, and insert the other rows whole."""
+        by_changed: defaultdict[tuple[int, ...], list[Sequence[Any]]] = defaultdict(list)
+        for row in rows:
+            by_changed[row.changed].append((row.key, *row.values))
+        is_bulk = connection.vendor == "postgresql" and not self._needs_row_by_row(connection)
+        write = self._run_in_bulk if is_bulk else self._run_row_by_row
+        for changed, group in by_changed.items():
+            write(connection, group, [self._fields[index] for index in changed])
 
-        Each row holds the value of the field `unique`, followed by the values of the fields
-        `names`.
-        """
-        if connection.vendor != "postgresql" or self._needs_row_by_row(connection):
-            self._run_row_by_row(connection, rows)
-            return
+    def _run_in_bulk(
+        self,
+        connection: BaseDatabaseWrapper,
+        rows: Sequence[Sequence[Any]],
+        changed: Sequence[Field],
+    ) -> None:
         columns = list(zip((self._unique, *self._fields), zip(*rows, strict=True), strict=True))
-        if self._send(connection, UPDATE, columns) < len(rows):
+        updated = [columns[0], *(column for column in columns[1:] if column[0] in changed)]
+        if not changed or self._send(connection, UPDATE, updated, changed) < len(rows):
             others = [
                 (field, [_initial_value(field) for _ in rows]) for field in self._other_fields
             ]
-            self._send(connection, INSERT, [*columns, *others])
+            self._send(connection, INSERT, [*columns, *others], changed)
 
     def _needs_row_by_row(self, connection: BaseDatabaseWrapper) -> bool:
         """Return whether the model's rows must be written one by one instead of with `unnest`.
@@ -81,7 +100,11 @@ class BulkUpsert:
         )
 
     def _send(
-        self, connection: BaseDatabaseWrapper, statement: str, columns: Sequence[Column]
+        self,
+        connection: BaseDatabaseWrapper,
+        statement: str,
+        columns: Sequence[Column],
+        changed: Sequence[Field],
     ) -> int:
         """Run `statement` with each column's values as one array. Return how many rows changed."""
         count = len(columns[0][1])
@@ -96,7 +119,7 @@ class BulkUpsert:
 
         changes = [
             f"{name(field)} = excluded.{name(field)}"
-            for field in (*self._fields, *self._auto_now_fields)
+            for field in (*changed, *self._auto_now_fields)
         ]
         if self._is_versioned:
             changes.append(f"version = existing.version + {version_conflicts.FLUSH_VERSION_STEP}")
@@ -106,14 +129,18 @@ class BulkUpsert:
             names=", ".join(name(field) for field, _ in columns),
             arrays=", ".join(f"%s::{_type(field, connection)}[]" for field, _ in columns),
             changes=", ".join(changes),
+            on_conflict=f"UPDATE SET {', '.join(changes)}" if changed else "NOTHING",
         )
         with connection.cursor() as cursor:
             cursor.execute(sql, [_array(field, values, connection) for field, values in columns])
-            changed: int = cursor.rowcount
-            return changed
+            written: int = cursor.rowcount
+            return written
 
     def _run_row_by_row(
-        self, connection: BaseDatabaseWrapper, rows: Sequence[Sequence[Any]]
+        self,
+        connection: BaseDatabaseWrapper,
+        rows: Sequence[Sequence[Any]],
+        changed: Sequence[Field],
     ) -> None:
         """Update the rows one by one, then insert those that do not exist.
 
@@ -130,8 +157,10 @@ class BulkUpsert:
         missing = []
         for key, *values in rows:
             row = existing.filter(**{self._unique.name: key})
-            written = zip(self._fields, values, strict=True)
-            if not row.update(**{field.name: value for field, value in written}, **automatic):
+            pairs = zip(self._fields, values, strict=True)
+            written = {field.name: value for field, value in pairs if field in changed}
+            exists = row.update(**written, **automatic) if written else row.exists()
+            if not exists:
                 names = (self._unique.attname, *(field.attname for field in self._fields))
                 missing.append(self._model(**dict(zip(names, (key, *values), strict=True))))
         existing.bulk_create(missing)

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable
 
 from django.db import connections
 
-from coordination.caches.stores.database.bulk_upsert import BulkUpsert
+from coordination.caches.stores.database.bulk_upsert import BulkUpsert, Row
 from coordination.caches.stores.tables import CacheWatermark
 
 UPDATED_FIELDS = ("token", "number", "at_us", "written", "lost")
@@ -46,10 +46,9 @@ def save_rows(using: str, watermarks: Iterable[CacheWatermark]) -> None:
     """
     # Django's bulk_update takes ten times as long.
     upsert = BulkUpsert(CacheWatermark, CacheWatermark._meta.pk, UPDATED_FIELDS)
-    upsert.run(
-        connections[using],
-        [
-            (watermark.pk, *(getattr(watermark, name) for name in UPDATED_FIELDS))
-            for watermark in watermarks
-        ],
-    )
+    every_field = tuple(range(len(UPDATED_FIELDS)))
+    rows = [
+        Row(watermark.pk, [getattr(watermark, name) for name in UPDATED_FIELDS], every_field)
+        for watermark in watermarks
+    ]
+    upsert.run(connections[using], rows)

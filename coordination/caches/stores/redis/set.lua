@@ -13,7 +13,8 @@
 -- ARGV[6] key      as it appears in the notification
 --   → "number seconds microseconds", or false if the condition did not hold
 --
--- Only a write-back cache fills `$journal`. Its arguments are the value and the TTL to journal.
+-- Only a write-back cache fills `$journal`. Its arguments are the value and the TTL to journal,
+-- and from ARGV[8] on, those of write_back/changed_fields.lua.
 if ARGV[5] ~= '' then
 --#include current_value.lua
     if ARGV[5] == 'absent' then
@@ -23,7 +24,7 @@ if ARGV[5] ~= '' then
     end
 end
 --#include next_version.lua
---#include $journal ARGV[1], ARGV[2]
+--#include $journal ARGV[1], ARGV[2], ARGV[8], ARGV[9], ARGV[10]
 local value = head .. '\n' .. ARGV[1]
 if ARGV[2] == '' then
     redis.call('SET', KEYS[1], value)

@@ -6,7 +6,7 @@
 if not stored then return false end
 --#include allow_when_oom.lua
 --#include next_version.lua
---#include $journal string.sub(stored, string.find(stored, '\n', 1, true) + 1), ARGV[2]
+--#include $journal string.sub(stored, string.find(stored, '\n', 1, true) + 1), ARGV[2], ''
 local value = head .. string.sub(stored, string.find(stored, '\n', 1, true), -1)
 if ARGV[2] == '' then
     redis.call('SET', KEYS[1], value)

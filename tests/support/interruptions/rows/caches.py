@@ -15,6 +15,7 @@ from coordination.connections.django_db.deadlines import atomic_with_commit_dead
 from tests.support.guarded.models import Owner
 from tests.support.interruptions.limits import GENEROUS_S
 from tests.support.interruptions.table import Scene, rows
+from tests.support.shop.sources import DeletingSink
 from tests.support.waiting import until
 
 
@@ -26,6 +27,7 @@ OPTIONS = {
     "WriteNotifyCache": {"LEASE": 300},
     "WriteMigrateCache": {"LEASE": 300, "OWNER_LEASE": 0.5, "READS": "forward"},
     "WriteBackCache": {"SOURCE": "tests.support.shop.sources.Sink", "DURABILITY": "memory"},
+    "WriteBackCache.deleting": {"SOURCE": DeletingSink, "DURABILITY": "memory"},
 }
 
 
@@ -33,7 +35,7 @@ def cache_settings(world):
     """Return CACHES. Each backend has a second alias without the proxy, like another process."""
     entries = {
         f"{backend}{'-other' * is_direct}": {
-            "BACKEND": f"coordination.caches.{backend}",
+            "BACKEND": f"coordination.caches.{backend.partition('.')[0]}",
             "LOCATION": world.redis_url(2, is_direct=is_direct),
             "KEY_PREFIX": backend,
             "OPTIONS": options | {"DEADLINE": GENEROUS_S, "CONNECT": GENEROUS_S},
@@ -119,6 +121,19 @@ class Loading(Back):
         pass
 
 
+class Deleting(Back):
+    """A write-back cache whose source can delete rows."""
+
+    label = "WriteBackCache.deleting"
+
+    def go_on(self):
+        self.other.delete_row(self.name)
+        self.subject.set(self.name, 2)
+
+    def close(self):
+        self.other.delete_row(self.name)
+
+
 class Missing:
     before = None
 
@@ -144,6 +159,10 @@ class OnCommit(Notify):
 def _raise_if(failed_keys):
     if failed_keys:
         raise OutcomeUnknown(repr(failed_keys))
+
+
+def _methods(name):
+    return f"WriteBackCache.{name} WriteBackCache.a{name}"
 
 
 def key(scene):
@@ -191,6 +210,8 @@ ROWS = [
     *common_rows(Back),
     *rows(Back, "flush aflush", None, lambda s: s.deadline_s),
     *rows(Loading, "get", key, returns="stored"),
-    *rows(Loading, "forget aforget", key, covers="WriteBackCache.forget WriteBackCache.aforget"),
+    *rows(Loading, "forget aforget", key, covers=_methods("forget")),
+    *rows(Deleting, "delete_row adelete_row", key, after=None, covers=_methods("delete_row")),
+    *rows(Deleting, "delete_rows adelete_rows", keys, after=None, covers=_methods("delete_rows")),
     *rows(Back, "balance", covers="balance"),
 ]

@@ -9,21 +9,29 @@
 -- ARGV[6] key
 --
 -- `written` is the value, or false for a deletion, and `ttl` is in milliseconds. Entries are
--- counted so that a lost one is detected. The field 'u' marks a change that must not create a row. It
--- comes last, because earlier releases read the fields by position.
---#key_types 6 stream hash - string
+-- counted so that a lost one is detected. The field 'u' marks a change that must not create a row,
+-- and 'f' names the changed fields unless the whole value is changed. They come last, because
+-- earlier releases read the fields by position.
+--#key_types 6 stream hash - string - hash
 --#include write_back/had_value.lua
-local written, ttl = $arguments
+--#include write_back/changed_fields.lua
+local written, ttl, names, base, remember_ms = $arguments
+if base then names = changed_fields(names, base, remember_ms) end
 if ttl == -1 then ttl = '' end
 local count = redis.call('INCR', KEYS[9])
 local header = head .. ' ' .. string.format('%.0f', count) .. ' ' .. ttl
-if written and had_value() then
-    redis.call('XADD', KEYS[6], number .. '-0', 'k', ARGV[6], 'h', header, 'v', written, 'u', '')
-elseif written then
-    redis.call('XADD', KEYS[6], number .. '-0', 'k', ARGV[6], 'h', header, 'v', written)
+local entry = {'k', ARGV[6], 'h', header}
+local function append(name, value)
+    table.insert(entry, name)
+    table.insert(entry, value)
+end
+if written then
+    append('v', written)
+    if had_value() then append('u', '') end
+    if names then append('f', names) end
 else
-    redis.call('XADD', KEYS[6], number .. '-0', 'k', ARGV[6], 'h', header)
     redis.call('DEL', KEYS[10])
 end
+redis.call('XADD', KEYS[6], number .. '-0', unpack(entry))
 redis.call('HSET', KEYS[7], ARGV[6], number)
 redis.call('DEL', KEYS[8])

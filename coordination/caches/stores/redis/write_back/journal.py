@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from coordination.caches.core.field_changes import Fields, parse_fields
 from coordination.caches.core.journal_check import ShardCounts, Watermark
 from coordination.caches.stores.redis.store import LUA, SHARDS
 from coordination.caches.stores.redis.write_back.store import JournalValueStore
@@ -29,6 +30,7 @@ class JournalEntry(NamedTuple):
     """The serialized new value, or None if the change is a deletion."""
     is_update: bool = False
     """Whether the key already had a value, so that this change must not create a row."""
+    fields: Fields = None
     is_skipped: bool = False
     """Whether the flusher leaves this damaged change out, because a later change replaces it."""
 
@@ -213,6 +215,15 @@ def _number(entry_id: bytes) -> int:
 def _entry(shard: int, fields: Sequence[bytes]) -> JournalEntry:
     number, seconds, micros, written, _ = fields[3].split(b" ")
     at_us = int(seconds) * 1_000_000 + int(micros)
-    payload = fields[5] if len(fields) > 4 else None
-    is_update = len(fields) > 6
-    return JournalEntry(shard, int(number), at_us, int(written), fields[1], payload, is_update)
+    optional = dict(zip(fields[4::2], fields[5::2], strict=True))
+    names = optional.get(b"f")
+    return JournalEntry(
+        shard=shard,
+        number=int(number),
+        at_us=at_us,
+        written=int(written),
+        key=fields[1],
+        payload=optional.get(b"v"),
+        is_update=b"u" in optional,
+        fields=parse_fields(None if names is None else names.decode()),
+    )

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
+from coordination.caches.core.field_changes import READ_MS, Edit, format_fields
 from coordination.caches.core.partial_writes import after_write
 from coordination.caches.core.pubsub_messages import INVALIDATED
 from coordination.caches.core.types import StoredValue, ValueVersion, cache_context
@@ -26,7 +27,7 @@ from coordination.caches.stores.redis.store import (
     shard_of,
 )
 from coordination.connections.redis.store import Argument, RedisStore, Script
-from coordination.exceptions import CoordinationError, StoreUnavailable
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock
 from coordination.security.encryption import decrypt_bytes, encrypt_bytes
 
@@ -88,6 +89,20 @@ class DurabilityPolicy(Protocol):
         """Wait until the changes of these keys have the configured durability."""
 
 
+class Edits(Protocol):
+    """Tells the store which fields of a row each `set()` changes."""
+
+    def find(
+        self,
+        payloads: Mapping[bytes, bytes],
+        read_cached: Callable[[Sequence[bytes]], Sequence[StoredValue | None]],
+    ) -> Mapping[bytes, Edit]:
+        """Return the changed fields of the keys whose values have fields."""
+
+    def record_write(self, key: bytes, payload: bytes, number: int) -> None:
+        """Note that the caller has written a value."""
+
+
 class JournalScript(BatchedScript):
     """A Lua script that changes a cached value and appends the change to the write-back journal."""
 
@@ -106,10 +121,7 @@ class JournalScript(BatchedScript):
         """
         durability = self._values.durability
         durability.verify()
-        calls = [
-            (self._values.journal_keys(keys, _key(arguments)), arguments)
-            for keys, arguments in calls
-        ]
+        calls = self._values.with_journal_keys(calls)
         replies = super().many(calls, deadline_ms=deadline_ms)
         for index, reply in enumerate(replies):
             if reply == FULL:
@@ -132,6 +144,39 @@ class JournalScript(BatchedScript):
             )
         except CoordinationError as error:
             return error
+
+
+class SetScript(JournalScript):
+    """The `JournalScript` of `set()`, which also journals the names of the changed fields."""
+
+    def many(self, calls: Sequence[ScriptCall], *, deadline_ms: int | None = None) -> list[Any]:
+        """Write the values; see `JournalScript.many`."""
+        values = self._values
+        payloads = {_key(arguments): _payload(arguments) for _, arguments in calls}
+        is_conditional = any(arguments[4] for _, arguments in calls)  # `add()` writes every field
+        edits = {} if is_conditional else values.edits.find(payloads, values.read_cached)
+        calls = [
+            (keys, (*arguments, *_edit_arguments(edits.get(_key(arguments)))))
+            for keys, arguments in calls
+        ]
+        replies = super().many(calls, deadline_ms=deadline_ms)
+        for (_, arguments), reply in zip(calls, replies, strict=True):
+            if isinstance(reply, bytes) and (key := _key(arguments)) in edits:
+                values.edits.record_write(key, payloads[key], parse_version(reply).number)
+        return replies
+
+
+class HidingScript(BatchedScript):
+    """A Lua script that deletes a cached value, but leaves the journal and the source alone."""
+
+    def __init__(self, values: JournalValueStore) -> None:
+        hide_entry = LUA.source("write_back/hide_entry")
+        super().__init__(values.store, LUA.source("delete", journal=hide_entry))
+        self._values = values
+
+    def many(self, calls: Sequence[ScriptCall], *, deadline_ms: int | None = None) -> list[Any]:
+        """Run the script for several keys; see `Script.many`."""
+        return super().many(self._values.with_journal_keys(calls), deadline_ms=deadline_ms)
 
 
 class LoadingScript(JournalScript):
@@ -202,6 +247,7 @@ class JournalValueStore(RedisValueStore):
         capacity: int,
         load: LoadPayloads,
         can_load: Callable[[], bool],
+        edits: Edits,
     ) -> None:
         """Set up the store without contacting Redis.
 
@@ -212,8 +258,10 @@ class JournalValueStore(RedisValueStore):
             capacity: the maximum number of journal entries.
             load: loads payloads from the source.
             can_load: returns whether the source can be read. It is called lazily.
+            edits: finds the fields that a write changes.
         """
         self.durability = durability
+        self.edits = edits
         self.capacity = -(-capacity // SHARDS)
         super().__init__(store, name=name)
         self.journals = [f"{self.prefix}journal:{shard}" for shard in range(SHARDS)]
@@ -226,12 +274,33 @@ class JournalValueStore(RedisValueStore):
         self._locate_missing = store.script(LUA.source("write_back/locate_missing"))
         self._restore = store.script(LUA.source("write_back/restore"))
         self._evict = store.script(LUA.source("write_back/evict"))
+        self._delete_row = JournalScript("delete", self)
 
     def mutation_script(self, operation: str) -> Script:
         """Return an operation's Lua script, extended to append its change to the journal."""
         if operation in ("incr", "touch"):
             return LoadingScript(operation, self)
+        if operation == "set":
+            return SetScript(operation, self)
+        if operation == "delete":  # Only `delete_rows` journals a deletion.
+            return HidingScript(self)
         return JournalScript(operation, self)
+
+    def read_cached(self, keys: Sequence[bytes]) -> list[StoredValue | None]:
+        """Return the values that Redis has, without loading the others."""
+        try:
+            return super().read(keys)
+        except OutcomeUnknown as error:
+            raise StoreUnavailable(
+                f"The values of {self.alias} could not be read, so none was changed: {error}",
+                store=self.alias,
+                reason=error.reason,
+            ) from error
+
+    def delete_rows(self, keys: Sequence[bytes]) -> list[tuple[bool, ValueVersion]]:
+        """Delete values and journal the deletion of their rows. Return as `delete_many` does."""
+        calls = [(self.keys_of(key), self._call(key, INVALIDATED)[1]) for key in keys]
+        return parse_deletions(self._delete_row.many(calls))
 
     def read(
         self, keys: Sequence[bytes], *, deadline_ms: int | None = None
@@ -395,6 +464,10 @@ class JournalValueStore(RedisValueStore):
         _, arguments = self._call(key, INVALIDATED, payload=miss.payload or b"", ttl_ms=miss.ttl_ms)
         return (*arguments, miss.entry_number, miss.load_token)
 
+    def with_journal_keys(self, calls: Sequence[ScriptCall]) -> list[ScriptCall]:
+        """Return a script's calls, with the `journal_keys` of each."""
+        return [(self.journal_keys(keys, _key(arguments)), arguments) for keys, arguments in calls]
+
     def journal_keys(self, keys: Sequence[Argument], key: bytes) -> Sequence[Argument]:
         """Return a script's KEYS, plus the Redis keys needed to append to the journal of `key`."""
         shard = shard_of(key)
@@ -410,6 +483,7 @@ class JournalValueStore(RedisValueStore):
             load_token,
             self.written[shard],
             b"%bevicted:%b" % (self.prefix.encode(), key),
+            b"%bfields:%b" % (self.prefix.encode(), key),
         )
 
     def _all_keys(self, key: bytes) -> Sequence[Argument]:
@@ -417,6 +491,20 @@ class JournalValueStore(RedisValueStore):
 
 
 SUPERSEDED = StoredValue(ValueVersion(0, 0), b"", 0)
+
+
+def _edit_arguments(edit: Edit | None) -> Sequence[Argument]:
+    """Return ARGV[7] to ARGV[10] of set.lua."""
+    if edit is None:
+        return ()
+    base_number = "" if edit.base_number is None else edit.base_number
+    return "", format_fields(edit.fields) or "", base_number, READ_MS
+
+
+def _payload(arguments: Sequence[Argument]) -> bytes:
+    payload = arguments[0]
+    assert isinstance(payload, bytes)
+    return payload
 
 
 def _key(arguments: Sequence[Argument]) -> bytes:

@@ -40,7 +40,7 @@ class CoordinationConfig(AppConfig):
         # The imports that look unused register checks, receivers and fork hooks.
         from coordination.audit import groups
         from coordination.checks import startup
-        from coordination.connections import fork_resets  # noqa: F401
+        from coordination.connections import fork_resets, hand_over_hooks  # noqa: F401
         from coordination.connections.django_db import patches
         from coordination.django_tasks import receivers  # noqa: F401
         from coordination.http import checks as http_checks  # noqa: F401
@@ -66,6 +66,7 @@ class CoordinationConfig(AppConfig):
         post_migrate.connect(migrate_warnings.warn_after_migrate, sender=self)
         testmode.remember_development_databases()
         startup.check_before_start()
+        hand_over_hooks.install_for_settings()
         _set_up_celery()
         self._import_participants()
         listed_databases.load_recovery()

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from coordination.caches.client.write_back.model_source import ModelSource, WriteBackSource
     from coordination.caches.core.types import CacheEntry
     from coordination.caches.lookup import get_cache
-    from coordination.caches.middleware import read_your_writes
 
 __all__ = [
     "Balance",
@@ -29,7 +28,6 @@ __all__ = [
     "WriteNotifyCache",
     "dead_letters",
     "get_cache",
-    "read_your_writes",
 ]
 
 _MODULES = {
@@ -43,7 +41,6 @@ _MODULES = {
     "WriteNotifyCache": "backends.write_notify",
     "dead_letters": "balance",
     "get_cache": "lookup",
-    "read_your_writes": "middleware",
 }
 if not TYPE_CHECKING:  # a type checker would accept any name
     __getattr__ = lazy_exports(__name__, _MODULES)

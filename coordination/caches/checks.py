@@ -24,10 +24,6 @@ from coordination.kernel.settings import ambiguities
 from coordination.kernel.suggestions import unknown_message
 
 CacheSettings = Mapping[str, Any]
-SESSION_ENGINES = tuple(
-    f"django.contrib.sessions.backends.{name}" for name in ("cache", "cached_db")
-)
-_READ_YOUR_WRITES = "coordination.caches.read_your_writes"
 
 
 def check_caches(caches: Mapping[str, CacheSettings]) -> Iterator[CheckMessage]:
@@ -52,7 +48,6 @@ def check_caches(caches: Mapping[str, CacheSettings]) -> Iterator[CheckMessage]:
             yield from _check_ambiguities(alias, entry)
     yield from _check_aliases_agree(valid)
     yield from _check_shared_database(valid, other_caches)
-    yield from _check_sessions(valid)
 
 
 def _check_ambiguities(alias: str, entry: CacheSettings) -> Iterator[CheckMessage]:
@@ -137,29 +132,6 @@ def _check_shared_database(
                 hint="Give each cache its own Redis database, e.g. redis://host/3.",
                 id="concord.W052" if has_switched else "concord.E052",
             )
-
-
-def _check_sessions(concord_caches: Mapping[str, CacheSettings]) -> Iterator[CheckMessage]:
-    """Warn (W053) if Django's sessions are in a cache with local copies, without read-your-writes.
-
-    Without the `read_your_writes` middleware, a browser's next request can read an outdated copy of
-    its session in another process, and overwrite what the previous request saved.
-    """
-    alias = settings.SESSION_CACHE_ALIAS
-    if (
-        alias not in concord_caches
-        or settings.SESSION_ENGINE not in SESSION_ENGINES
-        or _READ_YOUR_WRITES in settings.MIDDLEWARE
-    ):
-        return
-    entry = concord_caches[alias]
-    if _tiers(entry).options.near:
-        yield Warning(
-            f"Sessions are in CACHES[{alias!r}]. Another process can read a stale copy of a "
-            "session and overwrite what the previous request saved.",
-            hint=f"Put {_READ_YOUR_WRITES!r} first in MIDDLEWARE.",
-            id="concord.W053",
-        )
 
 
 def _tiers(entry: CacheSettings) -> Tiers:

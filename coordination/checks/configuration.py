@@ -88,7 +88,7 @@ def check_no_failpoints(settings: Settings) -> Iterator[CheckMessage]:
 
 @register(TAG)
 def check_caches(app_configs: object, **_: Any) -> list[CheckMessage]:
-    """Check the configuration of Concord's backends in `CACHES` (E050 to E052, W053)."""
+    """Check the configuration of Concord's backends in `CACHES` (E050 to E055)."""
     checks = _cache_checks()
     return list(checks.check_caches(django_settings.CACHES)) if checks else []
 

@@ -12,6 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from coordination import conf, failpoints
 
+_REMOVED_MIDDLEWARE: Final = "coordination.caches.read_your_writes"
 _PSYCOPG2_LEVELS: Final = {
     1: "READ_COMMITTED",
     2: "REPEATABLE_READ",
@@ -31,6 +32,7 @@ def check_before_start() -> None:
     conf.check_required_keys()
     for alias, database in django_settings.DATABASES.items():
         _check_isolation_level(alias, database)
+    _check_middleware()
     _check_failpoints_are_allowed()
 
 
@@ -46,6 +48,14 @@ def _check_isolation_level(alias: str, database: Mapping[str, Any]) -> None:
             f"for, write 'isolation_level': IsolationLevel.{_PSYCOPG2_LEVELS[level]}. A site that "
             "has already run on psycopg 3, as with an earlier release of Concord, has had "
             f"IsolationLevel.{_PSYCOPG_LEVELS[level]}."
+        )
+
+
+def _check_middleware() -> None:
+    if _REMOVED_MIDDLEWARE in django_settings.MIDDLEWARE:
+        raise ImproperlyConfigured(
+            f"Remove {_REMOVED_MIDDLEWARE!r} from MIDDLEWARE. It no longer exists, because every "
+            "request sees all cache writes that had finished when it began."
         )
 
 

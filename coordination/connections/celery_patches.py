@@ -36,6 +36,37 @@ def call_for_each_finalized_app(callback: Callable[[Any], None]) -> None:
     )
 
 
+@cache
+def before_each_task(receiver: Callable[..., None]) -> None:
+    """Connect `receiver` to `task_prerun`, ahead of the project's own receivers."""
+
+    def connect(signals: Any) -> None:
+        signal = signals.task_prerun
+        signal.connect(receiver, weak=False)
+        with signal.lock:
+            signal.receivers = sorted(signal.receivers, key=lambda entry: entry[1] is not receiver)
+            signal.sender_receivers_cache.clear()
+
+    python_patches.after_import("celery.signals", connect)
+
+
+@cache
+def after_each_result(note: Callable[[], None]) -> None:
+    """Call `note()` whenever a result backend has read a task's state. Celery sends no signal."""
+
+    def patch(module: Any) -> None:
+        decode = module.Backend.meta_from_decoded
+
+        @wraps(decode)
+        def meta_from_decoded(backend: Any, meta: Any) -> Any:
+            note()
+            return decode(backend, meta)
+
+        module.Backend.meta_from_decoded = meta_from_decoded
+
+    python_patches.after_import("celery.backends.base", patch)
+
+
 def append_router(app: Any, router: object) -> None:
     """Append `router` to the app's routing table whenever Celery builds it, once for each app."""
     amqp = app.amqp

@@ -63,6 +63,26 @@ def wrap_waits(wrap: Callable[[Any, Any], Any]) -> None:
     psycopg.Connection.wait = wait  # type: ignore[method-assign,assignment]
 
 
+@cache
+def after_each_reply_in_transaction(note: Callable[[], None]) -> None:
+    """Call `note()` after each wait of a Django session that has a transaction open, permanently.
+
+    Server-side cursors, `copy()` and `stream()` read rows after Django's cursor has returned.
+    """
+    original: Any = psycopg.Connection.wait
+    idle = pq.TransactionStatus.IDLE
+
+    @wraps(original)
+    def wait(raw: Any, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return original(raw, *args, **kwargs)
+        finally:
+            if raw.pgconn.transaction_status != idle and hasattr(raw, "concord_alias"):
+                note()
+
+    psycopg.Connection.wait = wait  # type: ignore[method-assign,assignment]
+
+
 def watch_statements(raw: Any, listener: Callable[[object], None]) -> None:
     """Call `listener(query)` before each statement of a session, until `unwatch_statements`.
 

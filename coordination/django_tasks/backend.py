@@ -43,6 +43,7 @@ from coordination.queues.core.types import ALL_CAPABILITIES, Capability
 from coordination.queues.declared_consumers import validate_queue_options
 from coordination.queues.stores.backends import queue_store
 from coordination.queues.stores.declaration_cache import set_options_in_code
+from coordination.runtime import hand_overs
 
 
 class QueueBackend(BaseTaskBackend):
@@ -126,7 +127,9 @@ class QueueBackend(BaseTaskBackend):
         pruned.
         """
         with translate_connection_errors(self.database):
-            return results.find(result_id, using=self.database)
+            result = results.find(result_id, using=self.database)
+        hand_overs.mark()
+        return result
 
     def check(self, **kwargs: Any) -> list[CheckMessage]:
         """Run Django's checks, and report E070 if the settings make it impossible to enqueue."""

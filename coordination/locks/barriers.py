@@ -27,6 +27,7 @@ from coordination.locks.core.types import (
     ResourceKind,
 )
 from coordination.locks.stores.backends import lock_store
+from coordination.runtime import hand_overs
 
 OPTIONS = ("using", "owner", "metadata")
 
@@ -91,6 +92,7 @@ class Barrier:
                 name=self.name,
                 store=self.store,
             )
+        hand_overs.mark()
         return acquired.granted
 
     def __repr__(self) -> str:

@@ -14,6 +14,8 @@ from django.conf import settings
 from django.core.cache import caches
 from django.db import connections
 
+from coordination.runtime import hand_overs
+
 _CHANGED_IN_PLACE: Final = {
     "asgiref.local": "builtins",  # a dict, which asgiref 3.8 does not copy before a change
     "current_context": "decimal",
@@ -37,6 +39,7 @@ def keep_clients(registry: object) -> None:
 
 def run_attempt[T](function: Callable[..., T], /, *args: Any) -> T:
     """Call `function` with an empty query log, and discard its changes to the context."""
+    hand_overs.mark()
     if settings.DEBUG:
         _clear_query_logs()
     context = copy_context()

@@ -18,7 +18,7 @@ SENTENCES = (
 EXPLAINED_IN_GUIDES = """
     TCC Saga FencedModel FencedQuerySet VersionedModel VersionedAdmin VersionedFormMixin
     VersionedInline VersionedSerializerMixin WriteNotifyCache Membership Ring Sandbox
-    periodic read_your_writes throttle_logins
+    periodic throttle_logins
 """.split()  # noqa: SIM905
 
 

@@ -15,6 +15,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("concord_dashboard", "coordination", "dashboard")
 PATCH_MODULES = {
     "coordination/connections/celery_patches.py",
+    "coordination/connections/channels_patches.py",
     "coordination/connections/django_db/patches.py",
     "coordination/connections/isolation_patches.py",
     "coordination/connections/psycopg_patches.py",

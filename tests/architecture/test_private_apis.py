@@ -37,7 +37,10 @@ PRIVATE = {
         "celery.app.base:Celery": "_pool _fixups builtin_fixups producer_or_acquire",
         "celery.app.routes:Router": "create_missing= lookup_route route",
         "celery.app.task:Task": "__trace__ _get_exec_options",
-        "celery.utils.dispatch:Signal": "_live_receivers",
+        "celery.backends.base:Backend": "meta_from_decoded",
+        "celery.utils.dispatch:Signal": (
+            "_live_receivers self.lock self.receivers self.sender_receivers_cache"
+        ),
         "celery.beat:Scheduler": "self._heap",
         "celery.fixups.django:DjangoWorkerFixup": "close_cache on_task_postrun on_task_prerun",
         "celery.local:Proxy": "_get_current_object",
@@ -71,7 +74,7 @@ PRIVATE = {
         "django.db.models.sql.datastructures:BaseTable": "as_sql self.table_alias",
         "django.db.utils:DatabaseErrorWrapper": "self.wrapper",
         "django.db.transaction:Atomic": "self._from_testcase using= savepoint= durable=",
-        "django.dispatch:Signal": "self.receivers",
+        "django.dispatch:Signal": "self.lock self.receivers self.sender_receivers_cache",
         "django.http:StreamingHttpResponse": "self._resource_closers",
         "django.test:SimpleTestCase": "_callSetUp",
         "django.test.runner": "_worker_id",

@@ -35,6 +35,7 @@ from coordination.exceptions import InvalidArgument
 from coordination.kernel.exports import link_former_names
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.validators import SettingsError
+from coordination.runtime import hand_overs
 from coordination.runtime.clock import monotonic
 
 TIMEOUT_MAX_S = 1_000 * 365 * 86_400
@@ -122,16 +123,22 @@ class CoherentCache(AsyncCacheMethods):
         """
         if client is not None:
             reject_client(client)
-        # Fast path for local hits. `Tiers.find` has the complete logic. Read `fresh_at` before the
-        # copy: if the thread pauses in between, a later `fresh_at` would not apply to that copy.
+        # Fast path for local hits. `Tiers.find` has the complete logic. Read these two before the
+        # copy: if the thread pauses in between, later values would not apply to that copy.
         fresh_at = self._near.fresh_at
+        checkpoint = self._near.checkpoint
         try:
             copy = self._get_copy(self._lookup_name(key)) if version is None else None  # type: ignore[arg-type]
         except TypeError:  # unhashable keys are valid too
             copy = None
         if copy is not None and self._get_read_context() is None:
             now = monotonic()
-            if now - fresh_at < self._probe_after_s and now < copy.expires:
+            if (
+                now - fresh_at < self._probe_after_s
+                and now < copy.expires
+                and checkpoint.hand_over is hand_overs.latest
+                and copy.shard not in checkpoint.awaited
+            ):
                 copy.hits += 1
                 copy.read_at = now
                 payload = copy.payload

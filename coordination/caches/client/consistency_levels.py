@@ -1,4 +1,4 @@
-"""The consistency level of cache reads in the current context, and read-your-writes tracking."""
+"""The consistency level of cache reads in the current context."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -60,12 +60,6 @@ class ReadContext:
 
 
 ReadContextVar = ContextVar[ReadContext | None]
-
-request_writes: ContextVar[dict[object, SessionTicket] | None] = ContextVar("written", default=None)
-"""For each cache, the sequence numbers of the writes that the current request has made.
-
-The `read_your_writes` middleware puts them in a cookie. Outside that middleware, the value is None.
-"""
 
 
 @contextmanager

@@ -28,7 +28,7 @@ from coordination.caches.stores.redis.store import ABSENT
 from coordination.connections.django_db import snapshots
 from coordination.connections.thread_pools import has_sync_caller, run_in_orm_thread
 from coordination.exceptions import CoordinationError, DecryptionFailed
-from coordination.runtime import clock, deadlines
+from coordination.runtime import clock, deadlines, hand_overs
 from coordination.runtime.waits import cleanup_ms
 from coordination.runtime.wakeup import Latch
 from coordination.security.encryption import for_logging
@@ -161,7 +161,7 @@ class GetOrSet:
         registered = flights.items()
         try:
             while (flight := flights.setdefault(request.name, own_flight)) is not own_flight:
-                if (previous := self._servable_copy(request)) is not None:
+                if (previous := (yield from self._servable_copy(request))) is not None:
                     return self._value_of(previous)
                 yield WaitFor(flight.done, self._tiers.options.lease_ms / 1000)
                 if flight.error is not None:
@@ -209,7 +209,7 @@ class GetOrSet:
                 if not isinstance(error, GeneratorExit):
                     yield from self._release_lease(name, token, error)
                 raise
-            if (previous := self._servable_copy(request)) is not None:
+            if (previous := (yield from self._servable_copy(request))) is not None:
                 return self._value_of(previous)
             if lease.status is LeaseStatus.HELD_BY_OTHER:
                 notified = tiers.near.change_waiters.setdefault(name, Latch())
@@ -223,6 +223,7 @@ class GetOrSet:
         self, request: FillRequest, token: str, flight: InFlightComputation
     ) -> GetOrSetSteps:
         name, previous = request.name, request.previous
+        hand_overs.mark()  # the lease is a lock, and the computation may read other values
         started_at = clock.monotonic()
         try:
             value = yield ComputeValue()
@@ -290,7 +291,7 @@ class GetOrSet:
                 "Could not release the get_or_set lease of %r; it will expire: %s", name, error
             )
 
-    def _servable_copy(self, request: FillRequest) -> LocalCopy | None:
+    def _servable_copy(self, request: FillRequest) -> GetOrSetSteps:
         """Return the key's old value to serve while another caller recomputes it, or None.
 
         The value may have expired up to SERVE_STALE_FOR ago, but has not been overwritten or
@@ -299,11 +300,10 @@ class GetOrSet:
         if request.previous is not None:
             return request.previous
         serve_stale_s = self._tiers.options.serve_stale_ms / 1000
-        return (
-            self._tiers.recently_expired(request.name, within_s=serve_stale_s)
-            if serve_stale_s
-            else None
-        )
+        if not serve_stale_s:
+            return None
+        find = partial(self._tiers.recently_expired, request.name, within_s=serve_stale_s)
+        return (yield RedisCall(find))
 
     def _value_of(self, copy: LocalCopy) -> Any:
         return self._tiers.codec.value_of(copy)

@@ -9,14 +9,18 @@ change has either been received or is known to be missed, so each remaining copy
 the ping was sent. That time is on this process's clock, so the staleness bound never compares two
 clocks.
 
+After a hand-over, a reader gets the same numbers itself, and waits for no notification: the copies
+of a shard that is behind are not read until it has caught up. `Checkpoint` holds the result.
+
 This module does no I/O.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from coordination import runtime
+from coordination.caches.core.checkpoints import UNCHECKED, Checkpoint, awaited_changes
 from coordination.caches.core.pubsub_messages import ChangeNotification, ProbeReply
 from coordination.caches.core.staleness_measurement import StalenessTracker
 from coordination.caches.core.types import NEVER, LocalCopy, expiry_time
@@ -72,6 +76,7 @@ class NearCache:
 
         It is the time at which the last answered ping to Redis (sync probe) was sent, or `NEVER`.
         """
+        self.checkpoint = UNCHECKED
         self.clock_us = 0
         """The approximate offset of Redis's clock from the monotonic clock, in microseconds.
 
@@ -179,28 +184,58 @@ class NearCache:
                 if change.number != last + 1:
                     self._drop_shard(change.shard, gap=last > 0)
             if change.is_cleared:
-                for key, each in self.copies.items():
-                    if each.shard == change.shard:
-                        self.staleness.record_outdated(key, each, change.number, change.at_us)
-                self._drop_shard(change.shard, gap=False)
-                return
-            self._raise_min_number(change.key, change.number)
-            copy = self.copies.get(change.key)
-            if copy is not None and copy.number < change.number:
-                self.staleness.record_outdated(change.key, copy, change.number, change.at_us)
-                self._replace(change, copy)
-            if (
-                self.change_waiters
-                and (waiter := self.change_waiters.pop(change.key, None)) is not None
-            ):
-                waiter.set()
+                self._apply_clear(change)
+            else:
+                self._apply_write(change)
+            # Last, because readers do not take the mutex.
+            self.checkpoint = self.checkpoint.after_change(change.shard, change.number)
 
-    def apply_probe_reply(self, reply: ProbeReply, *, sent_at: float) -> None:
+    def _apply_clear(self, change: ChangeNotification) -> None:
+        for key, copy in self.copies.items():
+            if copy.shard == change.shard:
+                self.staleness.record_outdated(key, copy, change.number, change.at_us)
+        self._drop_shard(change.shard, gap=False)
+
+    def _apply_write(self, change: ChangeNotification) -> None:
+        self._raise_min_number(change.key, change.number)
+        copy = self.copies.get(change.key)
+        if copy is not None and copy.number < change.number:
+            self.staleness.record_outdated(change.key, copy, change.number, change.at_us)
+            self._replace(change, copy)
+        if (waiter := self.change_waiters.pop(change.key, None)) is not None:
+            waiter.set()
+
+    def apply_check(
+        self,
+        in_redis: Sequence[int],
+        *,
+        received_before: Sequence[int],
+        hand_over: object,
+        sent_at: float,
+    ) -> Checkpoint:
+        """Record the sequence numbers that a reader got from Redis, and return their checkpoint.
+
+        The other arguments are `numbers`, the hand-over mark and the time from before the request.
+        """
+        with self._mutex:
+            awaited = awaited_changes(
+                in_redis=in_redis, received_before=received_before, received=self._numbers
+            )
+            checkpoint = Checkpoint(hand_over, sent_at, awaited)
+            self._advance_checkpoint(checkpoint)
+            return checkpoint
+
+    def _advance_checkpoint(self, checkpoint: Checkpoint) -> None:
+        if checkpoint.sent_at >= self.checkpoint.sent_at:
+            self.checkpoint = checkpoint
+
+    def apply_probe_reply(self, reply: ProbeReply, *, sent_at: float, hand_over: object) -> None:
         """Record that all local copies were current at `sent_at`, as a reply from Redis proves.
 
         `reply` answers the ping (sync probe) that was sent at `sent_at`, and has the latest
         sequence number of each shard (group of keys). If a number differs from the last one
         received, a notification was missed, and that shard's copies are dropped first.
+        `hand_over` is the process's mark from before the ping.
         """
         with self._mutex:
             for shard, number in enumerate(reply.numbers):
@@ -209,6 +244,7 @@ class NearCache:
                     self._numbers[shard] = number
                     self._drop_shard(shard, gap=last > 0)
             self.fresh_at = max(self.fresh_at, sent_at)
+            self._advance_checkpoint(Checkpoint(hand_over, sent_at, {}))
             self.clock_us = reply.at_us - int(sent_at * 1_000_000)
 
     def read_since(self, moment: float) -> tuple[int, list[tuple[bytes, float]]]:
@@ -227,7 +263,8 @@ class NearCache:
     @property
     def numbers(self) -> tuple[int, ...]:
         """Return the latest sequence number that this process knows of each shard (key group)."""
-        return tuple(self._numbers)
+        with self._mutex:  # a number rises before its change is applied
+            return tuple(self._numbers)
 
     def clear(self) -> None:
         """Drop every local copy, and do not cache the results of Redis calls that are still in

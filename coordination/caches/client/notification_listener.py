@@ -13,6 +13,7 @@ import logging
 import threading
 import time
 import uuid
+from typing import NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
 
@@ -24,7 +25,7 @@ from coordination.caches.stores.redis.staleness_reports import ReportStore
 from coordination.caches.stores.redis.store import RedisValueStore
 from coordination.connections.redis.connection import RedisSubscription
 from coordination.exceptions import CoordinationError
-from coordination.runtime import clock
+from coordination.runtime import clock, hand_overs
 from coordination.runtime.retry import pause_ms
 
 logger = logging.getLogger(__name__)
@@ -39,6 +40,13 @@ BATCH_PAUSE_S = 0.003
 Without the pause, each notification would interrupt the threads that write to the cache.
 """
 RECONNECT_MS, RECONNECT_MS_MAX = 50, 2_000
+
+
+class SentProbe(NamedTuple):
+    """A ping to Redis that awaits its reply."""
+
+    hand_over: object
+    sent_at: float
 
 
 class ChangeListener:
@@ -63,7 +71,7 @@ class ChangeListener:
         self._is_closed = False
         self._stop = threading.Event()
         self._subscription: RedisSubscription | None = None
-        self._pending_probes: dict[int, float] = {}
+        self._pending_probes: dict[int, SentProbe] = {}
         self._probe_ids = itertools.count(1)
         self._is_probe_deferred = False
         self._reporter = StalenessReporter(self._near, ReportStore(self._values))
@@ -131,12 +139,15 @@ class ChangeListener:
             )
 
     def _has_recent_probe(self) -> bool:
-        newest = max(self._pending_probes.values(), default=0.0)
+        newest = max(self._probe_times(), default=0.0)
         return clock.monotonic() - newest < self._resend_after_s
+
+    def _probe_times(self) -> list[float]:
+        return [probe.sent_at for probe in list(self._pending_probes.values())]
 
     def _register_probe(self) -> int:
         probe_id = next(self._probe_ids)
-        self._pending_probes[probe_id] = clock.monotonic()
+        self._pending_probes[probe_id] = SentProbe(hand_overs.latest, clock.monotonic())
         return probe_id
 
     def _run(self) -> None:
@@ -214,10 +225,7 @@ class ChangeListener:
         """
         now = clock.monotonic()
         # Without a thread no reply can arrive. The next read starts one.
-        return (
-            self._thread.is_running
-            and now - min(list(self._pending_probes.values()), default=now) > seconds
-        )
+        return self._thread.is_running and now - min(self._probe_times(), default=now) > seconds
 
     def handle_message(self, message: bytes) -> None:
         """Handle one Pub/Sub message."""
@@ -229,12 +237,12 @@ class ChangeListener:
             self._near.apply_change(parsed)
             self._reporter.record_notification(parsed)
             return
-        sent_at = self._pending_probes.get(parsed.probe_id)
-        if sent_at is not None:
+        probe = self._pending_probes.get(parsed.probe_id)
+        if probe is not None:
             received_at = clock.monotonic()
-            self._near.apply_probe_reply(parsed, sent_at=sent_at)
+            self._near.apply_probe_reply(parsed, sent_at=probe.sent_at, hand_over=probe.hand_over)
             self._near.staleness.record_probe(
-                sent_at=sent_at, received_at=received_at, at_us=parsed.at_us
+                sent_at=probe.sent_at, received_at=received_at, at_us=parsed.at_us
             )
             # Replies arrive in order, so earlier probes without a reply were lost.
             for number in [

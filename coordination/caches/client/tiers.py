@@ -10,14 +10,15 @@ from contextvars import ContextVar
 from datetime import timedelta
 from functools import partial
 from numbers import Number
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NoReturn
 
 from coordination import runtime
-from coordination.caches.client.consistency_levels import ReadContext, request_writes
+from coordination.caches.client.consistency_levels import ReadContext
 from coordination.caches.client.near_cache import NearCache
 from coordination.caches.client.notification_listener import ChangeListener
 from coordination.caches.client.options import CacheOptions
 from coordination.caches.client.serialization import DIGITS_BITS_MAX, Codec, load_codec_class
+from coordination.caches.core.checkpoints import Checkpoint
 from coordination.caches.core.partial_writes import after_write
 from coordination.caches.core.types import (
     CacheEntry,
@@ -33,13 +34,14 @@ from coordination.caches.stores.redis.compute_leases import (
     ComputeLeaseStore,
 )
 from coordination.caches.stores.redis.store import (
+    ABSENT,
     SHARDS,
     InexactIncrement,
     RedisValueStore,
     pages,
     shard_of,
 )
-from coordination.connections import run_isolation
+from coordination.connections import hand_over_hooks, run_isolation
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import (
     CoordinationError,
@@ -49,7 +51,7 @@ from coordination.exceptions import (
     StoreUnavailable,
 )
 from coordination.kernel.reprs import short_repr
-from coordination.runtime import clock
+from coordination.runtime import clock, hand_overs
 from coordination.runtime.wakeup import Latch
 from coordination.security.encryption import current_key_id
 
@@ -90,6 +92,7 @@ class Tiers:
             "objects": options.connection_objects,
         }
         run_isolation.detect()  # a project may use a cache before Concord reads its settings
+        hand_over_hooks.install()
         store = RedisStore(f"cache {name}", location, options=limits)
         self.name = name
         self.location = location
@@ -111,6 +114,7 @@ class Tiers:
             drop_unread=options.notify is NotifyMode.AUTO,
             keep_stale=options.on_stale is OnStale.SERVE,
         )
+        self.serves_stale = options.on_stale is OnStale.SERVE
         self.names: defaultdict[object, dict[str, bytes]] = defaultdict(dict)
         """Memoised Redis key names, by key prefix and version, because `make_key` is slow."""
         self.reading: ContextVar[ReadContext | None] = ContextVar("reading", default=None)
@@ -146,9 +150,9 @@ class Tiers:
     def find(self, key: bytes) -> LocalCopy | None:
         """Return the key's local copy if it is fresh enough, or else read the key from Redis.
 
-        "Fresh enough" depends on MAX_STALENESS and on the caller's consistency level. Return None
-        on a miss. Raises StoreUnavailable if Redis is needed and does not respond. A read never
-        raises OutcomeUnknown.
+        "Fresh enough" depends on the last hand-over, MAX_STALENESS and the caller's consistency
+        level. Return None on a miss. Raises StoreUnavailable if Redis is needed and does not
+        respond. A read never raises OutcomeUnknown.
         """
         return self.find_many([key]).get(key)
 
@@ -159,58 +163,87 @@ class Tiers:
         Redis is needed and does not respond.
         """
         context = self.reading.get()
-        found: dict[bytes, LocalCopy] = {}
-        stale: dict[bytes, LocalCopy] = {}
-        if self.options.near and (context is None or context.level is not ReadLevel.LINEARIZABLE):
-            # Read these before the copies, which may not reflect notifications that arrive later.
-            fresh_at, received_numbers = self.near.fresh_at, self.near.numbers
-            for key in keys:
-                copy = self.near.copies.get(key)
-                if copy is None or clock.monotonic() >= copy.expires:
-                    continue
-                is_fresh = self._is_fresh(fresh_at) and (
-                    context is None
-                    or context.ticket.allows(
-                        copy.shard, max(copy.number, received_numbers[copy.shard])
-                    )
-                )
-                (found if is_fresh else stale)[key] = copy
-                if is_fresh:
-                    copy.hits += 1
-                    copy.read_at = clock.monotonic()
-        missing = [key for key in keys if key not in found]
-        if missing:
-            found |= self._read_through(missing, stale if context is None else {})
+        try:
+            found = self.read_copies(keys, context)
+            if missing := [key for key in keys if key not in found]:
+                found |= self._read_through(missing)
+        except DecryptionFailed:
+            raise  # not an outage
+        except CoordinationError as error:
+            if context is None and (stale := self._stale_copies(keys)):
+                return stale
+            self._raise_unreadable(error)
         if context is not None:
             context.record_read(found.values(), requested=len(keys), numbers=self.values.numbers)
         return found
 
-    def _read_through(
-        self, keys: Sequence[bytes], stale: Mapping[bytes, LocalCopy]
+    def read_copies(
+        self, keys: Sequence[bytes], context: ReadContext | None
     ) -> dict[bytes, LocalCopy]:
-        """Read keys from Redis, and return the values that exist.
+        """Return the local copies of `keys` that the caller may read. This may ask Redis once."""
+        if context is not None and context.level is ReadLevel.LINEARIZABLE:
+            return {}
+        near = self.near
+        if near.copies.keys().isdisjoint(keys) or not self._is_fresh(near.fresh_at):
+            return {}
+        # Read these before the copies, which may not reflect notifications that arrive later.
+        checkpoint = self._checkpoint()
+        fresh_at = near.fresh_at
+        received = () if context is None else near.numbers
+        found = {}
+        for key in keys:
+            copy = near.copies.get(key)
+            if copy is None or not checkpoint.covers(copy):
+                continue
+            now = clock.monotonic()
+            if now >= copy.expires or now - fresh_at > self.max_staleness_s:
+                continue
+            if context is None or context.ticket.allows(
+                copy.shard, max(copy.number, received[copy.shard])
+            ):
+                copy.hits += 1
+                copy.read_at = now
+                found[key] = copy
+        return found
 
-        If Redis does not respond, the option ON_STALE decides whether to raise StoreUnavailable or
-        to return the outdated local copies in `stale`.
-        """
-        try:
-            found = self.fetch(keys)
-        except DecryptionFailed:
-            raise  # not an outage
-        except CoordinationError as error:
-            if len(stale) == len(keys) and self.options.on_stale is OnStale.SERVE:
-                return dict(stale)
-            if isinstance(error, StoreUnavailable):
-                raise
-            raise StoreUnavailable(
-                f"Cache {self.name!r} could not be read: {error}",
-                store=self.values.alias,
-                reason=error.reason,
-            ) from error
+    def _checkpoint(self) -> Checkpoint:
+        """Return a checkpoint from after the latest hand-over. Ask Redis if there is none yet."""
+        hand_over, checkpoint = hand_overs.latest, self.near.checkpoint
+        if checkpoint.hand_over is hand_over:
+            return checkpoint
+        received, sent_at = self.near.numbers, clock.monotonic()
+        return self.near.apply_check(
+            self.values.numbers(), received_before=received, hand_over=hand_over, sent_at=sent_at
+        )
+
+    def _read_through(self, keys: Sequence[bytes]) -> dict[bytes, LocalCopy]:
+        """Read keys from Redis, and return the values that exist."""
+        found = self.fetch(keys)
         present = {key: copy for key, copy in zip(keys, found, strict=True) if copy is not None}
         self.near.fetched += len(keys)
         self.near.absent += len(keys) - len(present)
         return present
+
+    def _stale_copies(self, keys: Sequence[bytes]) -> dict[bytes, LocalCopy] | None:
+        """Return an unexpired copy of every key, if ON_STALE allows that during an outage."""
+        if not self.serves_stale:
+            return None
+        copies = {}
+        for key in keys:
+            copy = self.near.copies.get(key)
+            if copy is None or clock.monotonic() >= copy.expires:
+                return None
+            copies[key] = copy
+        return copies
+
+    def _raise_unreadable(self, error: CoordinationError) -> NoReturn:
+        if isinstance(error, StoreUnavailable):
+            raise error
+        raise StoreUnavailable(
+            f"Cache {self.name!r} could not be read: {error}",
+            store=self.values.alias,
+            reason=error.reason,
+        ) from error
 
     def _is_fresh(self, fresh_at: float) -> bool:
         """Return whether local copies last confirmed at `fresh_at` are still within MAX_STALENESS.
@@ -225,30 +258,41 @@ class Tiers:
     def local_copy(self, key: bytes) -> LocalCopy | None:
         """Return the key's local copy if it may be served without asking Redis, or else None.
 
-        The copy must be unexpired and within MAX_STALENESS, and the caller must be reading at the
-        default consistency level, "bounded".
+        The copy must be unexpired, within MAX_STALENESS and checked since the last hand-over. The
+        caller must be reading at the default consistency level, "bounded".
         """
-        fresh_at = self.near.fresh_at
-        copy = self.near.copies.get(key)
-        if copy is None or self.reading.get() is not None:
+        checkpoint = self.near.checkpoint
+        if checkpoint.hand_over is not hand_overs.latest:
             return None
-        if not self._is_fresh(fresh_at) or clock.monotonic() >= copy.expires:
+        copy = self._unchanged_copy(key, checkpoint)
+        now = clock.monotonic()
+        if copy is None or now >= copy.expires:
             return None
         copy.hits += 1
-        copy.read_at = clock.monotonic()
+        copy.read_at = now
         return copy
 
     def recently_expired(self, key: bytes, *, within_s: float) -> LocalCopy | None:
         """Return the key's local copy if it expired less than `within_s` ago, or else None.
 
-        The result is also None if the key has been overwritten or deleted since, if the copy is
-        staler than MAX_STALENESS, or if the caller's consistency level is stricter than "bounded".
+        Apart from its expiry, the copy must be as `local_copy` requires. This may ask Redis once.
         """
-        fresh_at = self.near.fresh_at
-        copy = self.near.copies.get(key)
-        if copy is None or self.reading.get() is not None or not self._is_fresh(fresh_at):
+        if key not in self.near.copies:
+            return None
+        try:
+            copy = self._unchanged_copy(key, self._checkpoint())
+        except CoordinationError as error:
+            self._raise_unreadable(error)
+        if copy is None:
             return None
         return copy if copy.expires <= clock.monotonic() < copy.expires + within_s else None
+
+    def _unchanged_copy(self, key: bytes, checkpoint: Checkpoint) -> LocalCopy | None:
+        fresh_at = self.near.fresh_at
+        copy = self.near.copies.get(key)
+        if copy is None or self.reading.get() is not None:
+            return None
+        return copy if self._is_fresh(fresh_at) and checkpoint.covers(copy) else None
 
     def entry(self, key: bytes) -> CacheEntry | None:
         """Return the key's value with its version, age and staleness bound, or None on a miss."""
@@ -343,9 +387,12 @@ class Tiers:
         finally:
             if fill is not None:
                 self.near.finish_fill(key, fill, copy)
-        if version is not None:
-            self._advance_ticket(shard_of(key), version.number, is_own=not lease)
-        return version is not None
+        if version is None:
+            return False
+        if only_if == ABSENT:
+            hand_overs.mark()  # projects use `add()` as a lock
+        self._advance_ticket(shard_of(key), version.number)
+        return True
 
     def write_many(
         self,
@@ -494,24 +541,16 @@ class Tiers:
     def _record_write(self, key: bytes, version: ValueVersion) -> None:
         """Drop the key's outdated local copy after a write.
 
-        The new version is also recorded, so that read-your-writes sessions read nothing older.
+        The new version is also recorded, so that a `cache.reading()` session reads nothing older.
         """
         if self.options.near:
             self.near.invalidate(key, version.number, version.at_us)
         self._advance_ticket(shard_of(key), version.number)
 
-    def _advance_ticket(self, shard: int, number: int, *, is_own: bool = True) -> None:
-        """Record a write's sequence number, so that the caller's later reads return nothing older.
-
-        The number goes into the `SessionTicket` of the open `cache.reading()` block, if there is
-        one. With `is_own`, it also goes into the request's read-your-writes cookie. `is_own` is
-        False when `get_or_set` stores a computed value.
-        """
-        context, tickets = self.reading.get(), request_writes.get()
-        if context is not None:
+    def _advance_ticket(self, shard: int, number: int) -> None:
+        """Record a write's number in the ticket of the open `cache.reading()`, if there is one."""
+        if (context := self.reading.get()) is not None:
             context.ticket.see(shard, number)
-        if tickets is not None and is_own:
-            tickets[self].see(shard, number)
 
 
 def _make_copy(

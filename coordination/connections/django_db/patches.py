@@ -269,6 +269,28 @@ def around_each_statement(run: Callable[[Callable[[], Any], Any, object, bool], 
     cursors._executemany = wrap(cursors._executemany, is_many=True)
 
 
+@cache
+def after_each_statement(note: Callable[[Any, object], None]) -> None:
+    """Call `note(connection, sql)` when a statement of Django's cursors has ended, permanently.
+
+    It is also called after an error. For `callproc()`, `sql` is the procedure's name.
+    """
+
+    def wrap(method: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(method)
+        def wrapper(cursor: CursorWrapper, *args: Any, **kwargs: Any) -> Any:
+            try:
+                return method(cursor, *args, **kwargs)
+            finally:
+                note(cursor.db, args[0] if args else None)
+
+        return wrapper
+
+    cursors: Any = CursorWrapper
+    cursors._execute_with_wrappers = wrap(cursors._execute_with_wrappers)
+    cursors.callproc = wrap(cursors.callproc)
+
+
 # atomic() across databases
 
 
@@ -723,6 +745,17 @@ def around_sync_to_async(run: Callable[[Callable[[], Any]], Awaitable[Any]]) -> 
 def call_on_close(response: Any, callback: Callable[[], object]) -> None:
     """Call `callback` when Django closes the response. `request_finished` does not name it."""
     response._resource_closers.append(callback)
+
+
+# Signals
+
+
+def connect_first(signal: Any, receiver: Callable[..., None]) -> None:
+    """Connect `receiver` ahead of those that the signal has, for which Django has no option."""
+    signal.connect(receiver, weak=False)
+    with signal.lock:
+        signal.receivers = sorted(signal.receivers, key=lambda entry: entry[1] is not receiver)
+        signal.sender_receivers_cache.clear()
 
 
 # The shell

@@ -7,6 +7,7 @@ from redis import lock
 from redis.connection import Encoder  # type: ignore[attr-defined]
 
 from coordination.connections.redis.store import Argument, RedisStore
+from coordination.runtime import hand_overs
 
 
 class _LockClient:
@@ -17,7 +18,10 @@ class _LockClient:
 
     def set(self, name: bytes, token: bytes, *, nx: bool, px: int | None) -> bool:
         expiry = () if px is None else ("PX", px)
-        return self._store.call("SET", name, token, *expiry, *["NX"] * nx) is not None
+        is_acquired = self._store.call("SET", name, token, *expiry, *["NX"] * nx) is not None
+        if is_acquired:
+            hand_overs.mark()
+        return is_acquired
 
     def get(self, name: bytes) -> Any:
         return self._store.call("GET", name)

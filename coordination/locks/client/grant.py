@@ -28,7 +28,7 @@ from coordination.locks.core.types import (
 )
 from coordination.locks.stores.protocol import LockStore
 from coordination.locks.stores.session_loss import on_session_lost
-from coordination.runtime import clock
+from coordination.runtime import clock, hand_overs
 from coordination.runtime.retry import retry_if_unknown
 from coordination.runtime.waits import clean_up_if_interrupted
 
@@ -106,6 +106,7 @@ class Grant:
         self._hold_until = _hold_deadline(max_hold_ms, since=sent_at)
         self._extend(held, sent_at)
         _grants.add(self)
+        hand_overs.mark()
         if _session_losses:
             lost_at, reason = _session_losses.get(store, (-math.inf, ""))
             if sent_at <= lost_at:  # the session was lost after the store granted the lock

@@ -13,6 +13,7 @@ from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.core.attempt import AttemptProgress
 from coordination.queues.core.resent_ids import original_of
 from coordination.queues.core.types import ReservedMessage
+from coordination.runtime import hand_overs
 
 _NOT_DECODED: Final = object()
 _DECODER = json.JSONDecoder()
@@ -38,6 +39,7 @@ class Delivery:
         self._message = message
         self._body: Any = _NOT_DECODED
         self._progress = AttemptProgress()
+        hand_overs.mark()
 
     @property
     def settled(self) -> bool:

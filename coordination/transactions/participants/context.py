@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import typed_values
 from coordination.kernel.callables import require_eager_result
-from coordination.runtime import clock
+from coordination.runtime import clock, hand_overs
 from coordination.security import encryption
 from coordination.security.hidden_values import secrets_in
 from coordination.security.quoted_secrets import attach
@@ -84,6 +84,7 @@ class Context:
 
     def call(self, body: Callable[..., Any], args: Mapping[str, Any]) -> Any:
         """Run a participant's code (`body`). While it runs, `current()` returns this context."""
+        hand_overs.mark()
         token = _current.set(self)
         self._args = args
         try:

@@ -11,6 +11,7 @@ from django_redis.serializers.json import JSONSerializer
 from pytest_django import Settings
 
 from coordination.caches.backends.coherent import CoherentCache
+from coordination.checks import startup
 from tests.support.caches.backends import entry
 
 LOCAL = "django.core.cache.backends.locmem.LocMemCache"
@@ -135,14 +136,13 @@ def test_the_checks_name_the_cache_and_what_is_wrong_with_it(
     assert message.startswith("CACHES['pages']['OPTIONS']: Unknown key 'NOTIFI'. Did you mean")
 
 
-def test_sessions_without_the_middleware_get_a_warning(backend: str, settings: Settings) -> None:
+def test_sessions_need_no_middleware(backend: str, settings: Settings) -> None:
     settings.SESSION_ENGINE = "django.contrib.sessions.backends.cached_db"
-    ((code, message),) = check_messages(settings, default=entry(backend))
-    assert code == "concord.W053"
-    assert message.startswith("Sessions are in CACHES['default']")
-    assert not check_messages(settings, default=entry(backend, MAX_STALENESS=0))
-    settings.MIDDLEWARE = ["coordination.caches.read_your_writes", *settings.MIDDLEWARE]
     assert not check_messages(settings, default=entry(backend))
+
+    settings.MIDDLEWARE = ["coordination.caches.read_your_writes", *settings.MIDDLEWARE]
+    with pytest.raises(ImproperlyConfigured, match=r"Remove .* from MIDDLEWARE"):
+        startup.check_before_start()
 
 
 def test_check_reports_a_write_back_cache_without_a_source(settings: Settings) -> None:

@@ -26,7 +26,7 @@ def near() -> NearCache:
         decode=lambda payload, _: (pickle.loads(payload), None),  # noqa: S301
         drop_unread=False,
     )
-    copies.apply_probe_reply(ProbeReply(1, 0, (10,) * SHARDS), sent_at=1.0)
+    copies.apply_probe_reply(ProbeReply(1, 0, (10,) * SHARDS), sent_at=1.0, hand_over=None)
     return copies
 
 
@@ -59,3 +59,23 @@ def test_undeserializable_update_drops_only_its_own_copy() -> None:
     copies.finish_fill(OTHER, copies.begin_fill(OTHER), local_copy(10))
     notify(copies, UPDATED, KEY, 11, b"cno_such_module\nNew\n.")
     assert list(copies.copies) == [OTHER]
+
+
+def test_copy_of_a_shard_that_is_behind_is_covered_once_its_changes_have_arrived() -> None:
+    copies, copy = near(), local_copy(10)
+    in_redis = [12 if shard == copy.shard else 10 for shard in range(SHARDS)]
+    copies.apply_check(in_redis, received_before=copies.numbers, hand_over=None, sent_at=2.0)
+
+    notify(copies, INVALIDATED, KEY, 11)
+    assert not copies.checkpoint.covers(copy)
+    notify(copies, INVALIDATED, KEY, 12)
+    assert copies.checkpoint.covers(copy)
+
+
+def test_reply_to_an_earlier_probe_does_not_settle_a_later_check() -> None:
+    copies = near()
+    copies.apply_check([11] * SHARDS, received_before=copies.numbers, hand_over=None, sent_at=3.0)
+
+    copies.apply_probe_reply(ProbeReply(2, 0, (10,) * SHARDS), sent_at=2.0, hand_over=None)
+
+    assert not copies.checkpoint.covers(local_copy(10))

@@ -1,11 +1,7 @@
 """Checks for the caches guide."""
 
-from django.core.cache import cache
 from django.db import transaction
-from django.http import HttpResponse
-from django.test import RequestFactory
 
-from coordination.caches import read_your_writes
 from tests.support.waiting import until
 
 
@@ -20,14 +16,6 @@ def check_invalidation(price_of, set_price):
     set_price(7, 11)
 
     assert price_of(7) == 11
-
-
-def check_only_writes_set_a_cookie():
-    def cookies_after(action):
-        return read_your_writes(lambda _: HttpResponse(action()))(RequestFactory().get("/")).cookies
-
-    assert cookies_after(lambda: cache.set("seen", 1))
-    assert not cookies_after(lambda: cache.get("seen"))
 
 
 def check_direct_change(products, model, rename_product):

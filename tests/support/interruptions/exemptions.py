@@ -4,7 +4,7 @@ EXEMPT = {
     "It does no I/O.": """
         barrier cascading counter.* distributed_transaction election fenced_value lock.__call__
         multilock participant queue register register_group semaphore slot_of stale_tokens
-        unregister with_dashboard throttle_logins read_your_writes optimistic.__call__
+        unregister with_dashboard throttle_logins optimistic.__call__
         *.ensure_held *.when_lost *Filter.filter CoordinationRouter.* Ring.* SessionTicket.*
         Context.call Context.stored_signatures Context.vote_no Attempt.expire Attempt.set
         Continuation.failure_site Failure.context

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from coordination import runtime
+from coordination.caches.client.consistency_levels import ReadContext
 from coordination.caches.client.near_cache import NearCache
 from coordination.caches.client.notification_listener import IDLE_S, ChangeListener
 from coordination.caches.client.options import CacheOptions
@@ -21,7 +22,7 @@ from coordination.caches.client.write_migrate.options import (
     NonOwnerReads,
     parse_owner_options,
 )
-from coordination.caches.core.types import NEVER, CacheEntry, LocalCopy, ReadLevel
+from coordination.caches.core.types import NEVER, CacheEntry, LocalCopy
 from coordination.caches.stores.redis.store import RedisValueStore
 from coordination.caches.stores.redis.write_migrate.owner_script import LEASE_SAFETY_FACTOR
 from coordination.caches.stores.redis.write_migrate.ownership import NodeOwnership
@@ -60,6 +61,7 @@ class WriteMigrateTiers(Tiers):
         _open_tiers.add(self)
         self.bypasses_copies = self._owner_options.non_owner_reads is not NonOwnerReads.SNAPSHOT
         """Whether keys that other nodes own are always read from Redis."""
+        self.serves_stale = self.serves_stale and not self.bypasses_copies
 
     def make_value_store(self, store: RedisStore) -> RedisValueStore:
         """Create the object that reads and writes the cache's values in Redis.
@@ -90,23 +92,13 @@ class WriteMigrateTiers(Tiers):
             update_nodes=self.placement.update_nodes,
         )
 
-    def find_many(self, keys: Sequence[bytes]) -> dict[bytes, LocalCopy]:
-        """Return the values that exist for `keys`, from memory for keys that this process owns.
-
-        The other keys are read from Redis, unless the option READS and the caller's consistency
-        level allow a local copy that is fresh enough.
-        """
-        context = self.reading.get()
+    def read_copies(
+        self, keys: Sequence[bytes], context: ReadContext | None
+    ) -> dict[bytes, LocalCopy]:
+        """Return the copies of the keys that this process owns, and those that READS allows."""
         copies = {key: copy for key in keys if (copy := self._owned_copy(key)) is not None}
-        missing = [key for key in keys if key not in copies]
-        if missing and (
-            self.bypasses_copies or (context and context.level is ReadLevel.LINEARIZABLE)
-        ):
-            copies |= self._read_through(missing, {})
-        elif missing:
-            copies |= super().find_many(missing)
-        if context is not None:
-            context.record_read(copies.values(), requested=len(keys), numbers=self.values.numbers)
+        if not self.bypasses_copies:
+            copies |= super().read_copies([key for key in keys if key not in copies], context)
         return copies
 
     def local_copy(self, key: bytes) -> LocalCopy | None:

@@ -15,7 +15,7 @@ from coordination.caches.client.querysets import evaluate_querysets
 from coordination.caches.client.serialization import is_unreadable
 from coordination.caches.core.types import CacheEntry
 from coordination.caches.stores.redis.store import PAGE
-from coordination.connections.thread_pools import StoreThreadPools
+from coordination.connections.thread_pools import StoreThreadPools, run_in_orm_thread
 
 THREADS = 32
 """The maximum number of concurrent async calls per cache."""
@@ -121,10 +121,10 @@ class AsyncCacheMethods(KeyedCache):
         """Async version of `delete`."""
         return await self._with_keys([key], version, lambda: self.delete(key, version))
 
-    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> Any:
         """Async version of `delete_many`."""
         key_list = list(keys)
-        await self._with_keys(key_list, version, lambda: self.delete_many(key_list, version))
+        return await self._with_keys(key_list, version, lambda: self.delete_many(key_list, version))
 
     async def atouch(
         self,
@@ -142,6 +142,11 @@ class AsyncCacheMethods(KeyedCache):
     async def adecr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """Async version of `decr`."""
         return await self._with_keys([key], version, lambda: self.decr(key, delta, version))
+
+    async def aincr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        """Async version of `incr_version`. Unlike Django 5.2's default, this keeps the expiry."""
+        # In the request's thread, where a KEY_FUNCTION finds the tenant for both versions.
+        return await run_in_orm_thread(lambda: self.incr_version(key, delta, version))
 
     async def aclear(self) -> None:
         """Async version of `clear`."""

@@ -4,7 +4,9 @@ import sys
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping
 from contextlib import AbstractContextManager
+from decimal import Decimal
 from functools import partial
+from numbers import Real
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 
 from django.conf import settings
@@ -28,6 +30,7 @@ from coordination.caches.client.options import (
 from coordination.caches.client.serialization import is_unreadable
 from coordination.caches.client.tiers import Tiers
 from coordination.caches.client.unsupported_django_redis import missing_attribute, reject_client
+from coordination.caches.core.partial_writes import after_write
 from coordination.caches.core.types import CacheEntry, LocalCopy
 from coordination.caches.stores.redis.store import ABSENT
 from coordination.connections.redis.cache_settings import CacheConnection, connection_of
@@ -220,7 +223,8 @@ class CoherentCache(AsyncCacheMethods):
 
         Of several callers that miss, one calls `default`, and the others wait up to `LEASE`. If
         `default` raises, the callers that wait in the same process get that exception too. If the
-        key is changed or deleted during the computation, the result is returned but not stored.
+        key is written during the computation, that value is returned. If it is deleted, the result
+        is returned but not stored.
         """
         if not callable(default):
             try:
@@ -300,6 +304,24 @@ class CoherentCache(AsyncCacheMethods):
             raise ValueError(f"Key {key!r} not found")
         return total
 
+    def incr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        """Move a value to the key version `version + delta`, and return that version.
+
+        The value keeps its expiry. Raises ValueError if the key has no value.
+        """
+        version = self.version if version is None else version
+        name = self._name(key, version)
+        (stored,) = self.tiers.values.read([name])
+        if stored is None:
+            raise ValueError(f"Key {key!r} not found")
+        value = self.tiers.codec.value(stored.payload, name)
+        self.tiers.write(
+            self._name(key, version + delta), value, ttl_ms=stored.ttl_ms, display_key=key
+        )
+        with after_write("The value was copied to the new version, but not deleted from the old"):
+            self.tiers.delete_many([name])
+        return version + delta
+
     def clear(self) -> None:
         """Delete every value of this cache. Other keys in the Redis database are not affected."""
         self.tiers.clear()
@@ -341,13 +363,14 @@ class CoherentCache(AsyncCacheMethods):
             timeout = self.default_timeout
         if timeout is None:
             return None
-        if not isinstance(timeout, int | float) or timeout != timeout:  # noqa: PLR0124  NaN
+        is_number = isinstance(timeout, (int, float, Decimal, Real))
+        if not is_number or timeout != timeout:  # noqa: PLR0124  NaN
             raise InvalidArgument(
                 f"timeout must be a number of seconds or None, not {short_repr(timeout)}."
             )
         if timeout > TIMEOUT_MAX_S:
             return None
-        return 0 if timeout <= 0 else max(1, round(timeout * 1000))
+        return 0 if timeout <= 0 else max(1, round(float(timeout) * 1000))
 
 
 def cache_name(params: Mapping[str, Any]) -> str:

@@ -97,6 +97,8 @@ class WriteNotifyCache(CoherentCache):
     set_many = ignorable(CoherentCache.set_many)
     aset_many = ignorable(CoherentCache.aset_many)
     decr = ignorable(CoherentCache.decr)
+    incr_version = ignorable(CoherentCache.incr_version)
+    aincr_version = ignorable(CoherentCache.aincr_version)
     has_key = ignorable(CoherentCache.has_key)
     adelete = ignorable(CoherentCache.adelete)
     adelete_many = ignorable(CoherentCache.adelete_many)
@@ -185,28 +187,10 @@ class WriteNotifyCache(CoherentCache):
             return super().incr(key, delta, version)
         name = self._name(key, version)
         while (total := self.tiers.add(name, delta)) is None:
-            if self.tiers.write(name, delta, ttl_ms=None, display_key=key, only_if=ABSENT):
-                return delta
+            first = int(delta) if isinstance(delta, str) else delta
+            if self.tiers.write(name, first, ttl_ms=None, display_key=key, only_if=ABSENT):
+                return first
         return total
-
-    @ignorable
-    def incr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
-        """Move a value to the key version `version + delta`, and return that version.
-
-        The value keeps its expiry. Raises ValueError if the key has no value.
-        """
-        version = self.version if version is None else version
-        name = self._name(key, version)
-        (stored,) = self.tiers.values.read([name])
-        if stored is None:
-            raise ValueError(f"Key {key!r} not found")
-        value = self.tiers.codec.value(stored.payload, name)
-        self.tiers.write(
-            self._name(key, version + delta), value, ttl_ms=stored.ttl_ms, display_key=key
-        )
-        with after_write("The value was copied to the new version, but not deleted from the old"):
-            self.tiers.delete_many([name])
-        return version + delta
 
     @ignorable
     def ttl(self, key: Any, version: int | None = None, client: None = None) -> int | None:

@@ -14,8 +14,10 @@ import logging
 import math
 import random
 import secrets
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Mapping
+from contextvars import ContextVar
 from functools import partial
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from coordination.caches.client.delete_on_commit import has_pending_deletion
@@ -42,6 +44,11 @@ POLL_S = 0.05
 Normally a change notification ends the wait. Polling covers a lost notification.
 """
 DURATIONS_MAX = 50_000
+
+_own_leases: ContextVar[Mapping[tuple[str, bytes], str]] = ContextVar(
+    "get_or_set leases", default=MappingProxyType({})
+)
+"""The lease token of each computation that the current code is part of, by cache and key."""
 
 
 class RedisCall(NamedTuple):
@@ -93,6 +100,12 @@ class FillRequest(NamedTuple):
     """The unexpired value that is being recomputed early, if any."""
 
 
+class StoredResult(NamedTuple):
+    """A computed value that Redis has accepted, in the form that later reads return."""
+
+    value: Any
+
+
 class GetOrSet:
     """The logic of `get_or_set` for one cache, shared by sync and async callers.
 
@@ -110,15 +123,18 @@ class GetOrSet:
         if has_pending_deletion(self._tiers, name):
             return (yield ComputeValue())
         copy = self._tiers.local_copy(name) or (yield RedisCall(lambda: self._find(name)))
-        if copy is None:
-            return (
-                (yield ComputeValue())
-                if request.ttl_ms == 0
-                else (yield from self._handle_miss(request))
-            )
-        if not self._should_recompute_early(name, copy):
+        is_nested = self._own_lease(name) is not None
+        if copy is not None and (is_nested or not self._should_recompute_early(name, copy)):
             return self._value_of(copy)
+        if copy is None and request.ttl_ms == 0:
+            return (yield from self._newer_value_or((yield ComputeValue()), request))
+        if is_nested:  # it would wait for itself
+            return (yield from self._compute_or_wait(request, InFlightComputation()))
         return (yield from self._handle_miss(request._replace(previous=copy)))
+
+    def _own_lease(self, name: bytes) -> str | None:
+        """Return the lease token if the caller is itself part of the key's computation."""
+        return _own_leases.get().get((self._tiers.values.channel, name))
 
     def _find(self, name: bytes) -> LocalCopy | None:
         """Return the cached value, or None on a miss.
@@ -209,6 +225,8 @@ class GetOrSet:
                 if not isinstance(error, GeneratorExit):
                     yield from self._release_lease(name, token, error)
                 raise
+            if lease.status is LeaseStatus.HELD_BY_OTHER and (own := self._own_lease(name)):
+                return (yield from self._compute(request, own, flight))
             if (previous := (yield from self._servable_copy(request))) is not None:
                 return self._value_of(previous)
             if lease.status is LeaseStatus.HELD_BY_OTHER:
@@ -223,10 +241,9 @@ class GetOrSet:
         self, request: FillRequest, token: str, flight: InFlightComputation
     ) -> GetOrSetSteps:
         name, previous = request.name, request.previous
-        hand_overs.mark()  # the lease is a lock, and the computation may read other values
         started_at = clock.monotonic()
         try:
-            value = yield ComputeValue()
+            value = yield from self._call_default(name, token)
         except Exception as error:
             if previous is None:
                 raise
@@ -240,14 +257,36 @@ class GetOrSet:
         if len(self._tiers.compute_durations) >= DURATIONS_MAX:
             self._tiers.compute_durations.clear()
         self._tiers.compute_durations[name] = clock.monotonic() - started_at
-        if not token:
-            return value
-        flight.is_stored = yield from self._has_read_current_rows(name)
-        if flight.is_stored:
-            yield RedisCall(lambda: self._store_result(request, value, token))
-        else:
-            yield from self._release_lease(name, token)
-        return value
+        if token:
+            flight.is_stored = yield from self._has_read_current_rows(name)
+            if not flight.is_stored:
+                yield from self._release_lease(name, token)
+            elif stored := (yield RedisCall(lambda: self._store_result(request, value, token))):
+                return stored.value
+        return (yield from self._newer_value_or(value, request))
+
+    def _call_default(self, name: bytes, token: str) -> GetOrSetSteps:
+        hand_overs.mark()  # the lease is a lock, and the computation may read other values
+        outer = _own_leases.get()
+        try:
+            _own_leases.set({**outer, (self._tiers.values.channel, name): token})
+            return (yield ComputeValue())
+        finally:
+            _own_leases.set(outer)
+
+    def _newer_value_or(self, unstored: Any, request: FillRequest) -> GetOrSetSteps:
+        """Return the value that was written during the computation, as Django does, or `unstored`.
+
+        Callers that race to create a value, such as a random token, then agree on it.
+        """
+        name, previous = request.name, request.previous
+        if has_pending_deletion(self._tiers, name):
+            return unstored
+        hand_overs.mark()  # that write's notification may not have arrived
+        copy = yield RedisCall(lambda: self._find(name))
+        if copy is None or (previous is not None and copy.number == previous.number):
+            return unstored
+        return self._value_of(copy)
 
     def _has_read_current_rows(self, name: bytes) -> GetOrSetSteps:
         """Return whether the caller's transactions saw the rows of the key's latest invalidation.
@@ -264,8 +303,8 @@ class GetOrSet:
             return True
         return not (yield RedisCall(lambda: self._leases.may_have_changed(name, since=since)))
 
-    def _store_result(self, request: FillRequest, value: Any, token: str) -> None:
-        self._tiers.write(
+    def _store_result(self, request: FillRequest, value: Any, token: str) -> StoredResult | None:
+        is_stored = self._tiers.write(
             request.name,
             value,
             ttl_ms=request.ttl_ms,
@@ -273,6 +312,7 @@ class GetOrSet:
             only_if=ABSENT if request.previous is None else str(request.previous.number),
             lease=token,
         )
+        return StoredResult(self._tiers.codec.as_read(value)) if is_stored else None
 
     def _release_lease(
         self, name: bytes, token: str, cause: BaseException | None = None

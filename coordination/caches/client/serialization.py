@@ -133,6 +133,13 @@ class Codec:
         """
         return copy.value if copy.payload is None else self.copy(copy.payload)
 
+    def as_read(self, value: Any) -> Any:
+        """Return a value as a read would return it. JSON, for one, turns a tuple into a list."""
+        if type(value) not in IMMUTABLE:
+            with suppress(Exception):  # the reads report a value that cannot be deserialized
+                return self.copy(self._serializer.dumps(value))
+        return value
+
     def copy_payload(self, value: Any, serialized: bytes) -> bytes | None:
         """Return the bytes that a local copy keeps so that each read can deserialize its own
         object.

@@ -4,6 +4,7 @@ Django creates a backend object for each thread or request. They all share one `
 """
 
 import math
+import re
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
@@ -57,6 +58,7 @@ from coordination.security.encryption import current_key_id
 
 NOTIFY_VALUE_BYTES_MAX = 4_096
 """The largest value that `NotifyMode.AUTO` includes in a notification."""
+_INTEGER = re.compile(r"-?[0-9]{1,19}")
 
 
 class InFlightComputation:
@@ -380,7 +382,8 @@ class Tiers:
             )
             if version is not None:
                 payload = self.codec.copy_payload(value, serialized)
-                copy = _make_copy(key, value, payload, len(serialized), version, sent_at, ttl_ms)
+                shared = self.codec.as_read(value) if payload is None else value
+                copy = _make_copy(key, shared, payload, len(serialized), version, sent_at, ttl_ms)
         except BaseException as error:
             self._drop_if_changed([key], error)
             raise
@@ -456,6 +459,8 @@ class Tiers:
         process, in a compare-and-set loop. Raises InvalidArgument if `amount` is not a finite
         number.
         """
+        if isinstance(amount, str) and _INTEGER.fullmatch(amount):
+            amount = int(amount)  # django-redis passes it on, and Redis parses it
         is_finite = not isinstance(amount, float) or math.isfinite(amount)
         if not isinstance(amount, int | Number | timedelta) or not is_finite:
             raise InvalidArgument(

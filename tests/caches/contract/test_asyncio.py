@@ -96,4 +96,4 @@ def test_async_methods_do_not_inherit_djangos_read_then_write() -> None:
         name for name in vars(BaseCache) if name.startswith("a") and f"{name[1:]}" in dir(BaseCache)
     }
     inherited = {name for name in own if getattr(CoherentCache, name) is getattr(BaseCache, name)}
-    assert inherited <= {"aclose", "ahas_key", "aincr_version", "adecr_version", "aget_or_set"}
+    assert inherited <= {"aclose", "ahas_key", "adecr_version", "aget_or_set"}

@@ -137,7 +137,7 @@ def test_result_is_not_stored_after_a_concurrent_change(make: Make, change: str)
             other.clear()
         return "old"
 
-    assert cache.get_or_set("key", compute) == "old"
+    assert cache.get_or_set("key", compute) == ("newer" if change == "set" else "old")
     assert other.get("key") == ("newer" if change == "set" else None)
     until(lambda: cache.get("key") == other.get("key"), "it is heard of")
     assert cache.get_or_set("key", lambda: "newer") == "newer"

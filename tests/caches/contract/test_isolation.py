@@ -253,7 +253,7 @@ def test_key_with_nul_works_except_where_the_database_stores_it(cache):
         cache.delete_on_commit("a\0b")
 
 
-@pytest.mark.parametrize("delta", [float("nan"), float("inf"), "1", None])
+@pytest.mark.parametrize("delta", [float("nan"), float("inf"), "one", None])
 def test_incr_rejects_a_delta_that_is_not_a_finite_number(cache, delta):
     cache.set("count", 1)
 

@@ -266,7 +266,7 @@ class TestPostgreSQL:
             cursor.execute("SELECT pg_advisory_unlock(4711)")
 
 
-@pytest.mark.slow
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("backend", "has_hooks"),
     [("django_redis.cache.RedisCache", False), ("coordination.caches.WriteNotifyCache", True)],

@@ -19,20 +19,21 @@ PAUSE_S = 0.001
 """The pause between writes, so that invalidation latency is measured on an idle machine."""
 
 
-def _cache(**options: Any) -> WriteNotifyCache:
+def open_cache(**options: Any) -> WriteNotifyCache:
+    """Return a cache with these options."""
     # Use one prefix per set of options, so that no cache receives another's invalidations.
     name = "-".join(["bench", *map(str, options.values())]).lower()
     return WriteNotifyCache(redis_url(2), {"KEY_PREFIX": name, "OPTIONS": options})
 
 
 def _reading() -> Callable[[], Any]:
-    cache = _cache()
+    cache = open_cache()
     cache.set(KEY, value())
     return repeated(partial(cache.get, KEY))
 
 
 def _writing(**options: Any) -> Callable[[], Any]:
-    cache = _cache(**options)
+    cache = open_cache(**options)
     # The first read starts the listener thread, which then receives every write.
     cache.get(KEY)
     return partial(cache.set, KEY, value(), TTL_S)
@@ -45,7 +46,7 @@ class InvalidationLatency:
     chunk_s = 0.1
 
     def __init__(self) -> None:
-        self._cache = _cache()
+        self._cache = open_cache()
         self._arrivals: Any = None
 
     def run(self, seconds: float) -> Chunk:
@@ -76,7 +77,7 @@ def _listen() -> Any:
         ours.recv()
         return ours
     ours.close()
-    cache = _cache()
+    cache = open_cache()
     with _reporting_arrivals(cache, theirs):
         while cache.tiers.near.fresh_at < 0:
             cache.get(KEY)

@@ -12,12 +12,14 @@ def groups() -> Mapping[str, list[CacheImplementation]]:
     Concord's cache sleeps while other cases run.
     """
     # Imported late, because the implementations need Django to be set up.
-    from bench.caches import concord, peers
+    from bench.caches import concord, peers, request_reads
 
     return {
         "read": [*peers.READS_HERE, *peers.READS],
         "read cashews": [peers.READ_CASHEWS],
         "read concord": [concord.READ],
+        "request 1": request_reads.implementations(reads=1),
+        "request 20": request_reads.implementations(reads=20),
         "write": [*peers.WRITES, concord.WRITE, concord.WRITE_WITHOUT_COPIES],
         "write cashews": [peers.WRITE_CASHEWS],
     }

@@ -21,7 +21,9 @@ process. LocMemCache is not shared between processes. A flush writes 1,024 chang
 to PostgreSQL; its baseline is one upsert and transaction per row. CPU is that of this process,
 with its threads. In a stampede, 4 processes of 8 threads request a missing key whose value takes
 20 ms to compute. "computed" counts the computations per key; times run until all have the value.
+A request sends Django's request_started and reads 1 or 20 keys; its baseline is django-redis.
 """
+REQUESTS = {"requests with 1 read": "request 1", "requests with 20 reads": "request 20"}
 PACKAGES = ("redis", "hiredis", "Django", "django-redis", "django-cacheops", "cashews")
 
 
@@ -31,6 +33,8 @@ def measure(report: Report, *, seconds: float, broker: str) -> None:
         report.begin(NOTES, describe_machine(PACKAGES))
         failures = report.failures
         report.add(_table("reads", case_names.LOCMEM, _groups_for("read"), seconds, failures))
+        for title, group in REQUESTS.items():
+            report.add(_table(title, case_names.DJANGO_REDIS, [group], seconds / 4, failures))
         report.add(_table("writes", case_names.REDIS_PY, _groups_for("write"), seconds, failures))
         report.add(
             _table("invalidation", case_names.INVALIDATION, ["invalidation"], seconds / 4, failures)

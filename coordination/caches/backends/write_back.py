@@ -333,11 +333,6 @@ class WriteBackCache(CoherentCache):
         self._reject_if_rows_can_be_deleted("incr_version", "delete_row")
         return super().incr_version(key, delta, version)
 
-    async def aincr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
-        """Async version of `incr_version`."""
-        self._reject_if_rows_can_be_deleted("incr_version", "delete_row")
-        return await super().aincr_version(key, delta, version)
-
     def delete_on_commit(self, *keys: Any, version: int | None = None) -> None:
         """Delete values when the current transaction commits; see `CoherentCache.delete_on_commit`.
 

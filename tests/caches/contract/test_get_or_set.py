@@ -19,7 +19,7 @@ from coordination.runtime import deadlines, waits
 from tests.support.caches.backends import Make, is_copied
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.runtime.interrupted_calls import cancel_until_done, interruptions
-from tests.support.waiting import apass_time, pass_time, until
+from tests.support.waiting import DEADLINE_S, apass_time, pass_time, until
 
 PROCESSES, CALLERS = 4, 250
 SOON = 0.05
@@ -291,3 +291,23 @@ def test_exception_at_any_point_releases_the_lease(
         assert not is_leased(), error
         assert not cache.tiers.in_flight, error
         cache.delete("key")
+
+
+async def test_coroutine_may_ask_for_its_own_key(make):
+    cache = make(options={"LEASE": 3600})
+
+    async def compute():
+        return [await asyncio.create_task(cache.aget_or_set("key", lambda: "inner"))]
+
+    assert await asyncio.wait_for(cache.aget_or_set("key", compute), DEADLINE_S) == "inner"
+
+
+def test_nested_computation_does_not_store_over_a_concurrent_change(make):
+    cache, other = make(options={"LEASE": 3600}), make(options={"MAX_STALENESS": 0})
+
+    def inner():
+        other.delete("key")
+        return "outdated"
+
+    assert cache.get_or_set("key", lambda: cache.get_or_set("key", inner)) == "outdated"
+    assert other.get("key") is None

@@ -205,3 +205,18 @@ def test_failed_check_follows_on_stale(make, writer, monkeypatch, on_stale):
     else:
         with pytest.raises(StoreUnavailable):
             read_without_redis()
+
+
+@pytest.mark.parametrize("backend", ["WriteMigrateCache"])
+@pytest.mark.parametrize("read", [READS["get"], READS["aget"]], ids=["get", "aget"])
+def test_owner_whose_record_was_evicted_sees_an_earlier_write(make, writer, monkeypatch, read):
+    owner = make(options=FOREVER)
+    until(lambda: owner.set("key", "old") or owner.owner("key") == owner.node)
+    monkeypatch.setattr(owner.tiers.listener, "handle_message", lambda _: None)
+    values = owner.tiers.values
+    values.store.call("DEL", f"{values.prefix}owner:".encode() + owner.name_of("key"))
+    writer.set("key", "new")
+
+    hand_overs.mark()
+
+    assert read(owner) == "new"

@@ -22,6 +22,7 @@ from coordination.caches.client.write_migrate.options import (
     NonOwnerReads,
     parse_owner_options,
 )
+from coordination.caches.core.checkpoints import Checkpoint
 from coordination.caches.core.types import NEVER, CacheEntry, LocalCopy
 from coordination.caches.stores.redis.store import RedisValueStore
 from coordination.caches.stores.redis.write_migrate.owner_script import LEASE_SAFETY_FACTOR
@@ -30,7 +31,7 @@ from coordination.caches.stores.redis.write_migrate.store import DRAIN, NodeStat
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
-from coordination.runtime import clock
+from coordination.runtime import clock, hand_overs
 
 RELEASE_REQUEST, OWNERSHIP_GRANTED = b"r ", b"g "
 """Prefixes of two Pub/Sub messages that are sent to a single process (node).
@@ -96,7 +97,13 @@ class WriteMigrateTiers(Tiers):
         self, keys: Sequence[bytes], context: ReadContext | None
     ) -> dict[bytes, LocalCopy]:
         """Return the copies of the keys that this process owns, and those that READS allows."""
-        copies = {key: copy for key in keys if (copy := self._owned_copy(key)) is not None}
+        runtime.check_fork()
+        now = clock.monotonic()
+        copies = {}
+        if any(self.ownership.current_version(key, now) is not None for key in keys):
+            # Redis may have evicted the record that makes other writers ask the owner.
+            checkpoint = self._checkpoint()
+            copies = {key: copy for key in keys if (copy := self._owned_copy(key, checkpoint))}
         if not self.bypasses_copies:
             copies |= super().read_copies([key for key in keys if key not in copies], context)
         return copies
@@ -104,10 +111,15 @@ class WriteMigrateTiers(Tiers):
     def local_copy(self, key: bytes) -> LocalCopy | None:
         """Return the key's local copy if it may be served without asking Redis, or else None.
 
-        A current copy of a key that this process owns is always served. Other copies must be fresh
-        enough, and the option READS must allow them.
+        A copy of a key that this process owns needs only the check after a hand-over. Other copies
+        must also be fresh enough, and the option READS must allow them.
         """
-        return self._owned_copy(key) or (None if self.bypasses_copies else super().local_copy(key))
+        runtime.check_fork()
+        checkpoint = self.near.checkpoint
+        if checkpoint.hand_over is not hand_overs.latest:
+            return None
+        owned = self._owned_copy(key, checkpoint)
+        return owned if owned or self.bypasses_copies else super().local_copy(key)
 
     def entry(self, key: bytes) -> CacheEntry | None:
         """Return the key's value with its version, age, staleness bound and owner.
@@ -133,13 +145,14 @@ class WriteMigrateTiers(Tiers):
         self.listener.end_lease()
         super().close()
 
-    def _owned_copy(self, key: bytes) -> LocalCopy | None:
+    def _owned_copy(self, key: bytes, checkpoint: Checkpoint) -> LocalCopy | None:
         """Return the local copy if this process owns the key and the copy is the current value."""
-        runtime.check_fork()
         now = clock.monotonic()
         number = self.ownership.current_version(key, now)
         copy = self.near.copies.get(key)
         if number is None or copy is None or copy.number != number or now >= copy.expires:
+            return None
+        if not checkpoint.covers(copy):
             return None
         copy.hits += 1
         copy.read_at = now

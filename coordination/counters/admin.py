@@ -59,7 +59,9 @@ class CounterRecordAdmin(InterventionAdmin):
     audit_object = "counter"
     count_format = ngettext_lazy("{count} counter", "{count} counters", "count")
     confirmation_template = "admin/coordination/confirm_counters.html"
-    list_display = COUNTER.pick("name", "store", "value", "changed_at", "disputed", "is_deleted")
+    list_display = COUNTER.pick(
+        "name", "store", "value", "minimum", "maximum", "changed_at", "disputed", "is_deleted"
+    )
     list_filter = (CounterStatusFilter, COUNTER.filter("store"))
     fieldsets = (
         COUNTER.fieldset(None, "name", "store", "value", "is_deleted"),

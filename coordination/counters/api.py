@@ -11,6 +11,7 @@ from coordination.counters.client.rate_limits import RateLimit, Window, make_rat
 from coordination.counters.client.validation import (
     BATCH_MAX,
     HISTORY_MAX,
+    SAVED,
     describe_value,
     validate_integer,
     validate_op_id,
@@ -129,7 +130,7 @@ class Counter:
         return self._change(CounterOperation.RESET, self._rules.initial, op_id).value
 
     def delete(self, *, op_id: Name | None = None) -> bool:
-        """Delete the counter, and return whether it existed.
+        """Delete the counter with its saved bounds, and return whether it existed.
 
         It then reads as its initial value, and the next write creates it again. Raises
         ConflictError while a prepared transaction may add to it.
@@ -312,9 +313,13 @@ class Counter:
                 store=self.store,
             )
         if result.status is ChangeStatus.EXCEEDED:
-            current = CounterReading(result.value, result.version)
             raise bound_exceeded_error(
-                self._rules, change.number, current, store=self.store, operation=change.operation
+                self.name,
+                change.number,
+                value=result.value,
+                bounds=result.bounds,
+                store=self.store,
+                operation=change.operation,
             )
 
     def _require_unsharded(self, what: str) -> None:
@@ -344,8 +349,8 @@ class CounterFunction:
         name: Name,
         *,
         initial: int = 0,
-        minimum: int | None = None,
-        maximum: int | None = None,
+        minimum: int | SAVED | None = SAVED,
+        maximum: int | SAVED | None = SAVED,
         shards: int = 1,
         using: str | None = None,
     ) -> Counter:
@@ -354,8 +359,10 @@ class CounterFunction:
         Args:
             name: a str, int, UUID or path. Its text is 1 to 200 bytes, without ``{}*\``.
             initial: the value before the first write.
-            minimum: a change that would go below it raises BoundExceeded. The default is -(2^53-1).
-            maximum: a change that would go above it raises BoundExceeded. The default is 2^53-1.
+            minimum: a change that would go below it raises BoundExceeded. A write saves it with
+                the counter, and calls that pass none obey the saved one. None ignores the saved
+                one, and -(2^53-1) removes it.
+            maximum: like `minimum`, for a change that would go above it. 2^53-1 removes it.
             shards: the number of rows to spread the counter over in PostgreSQL, so that concurrent
                 additions do not wait for each other. A sharded counter supports no bounds,
                 `compare_and_set` or `read`.

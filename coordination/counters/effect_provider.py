@@ -39,17 +39,15 @@ class CounterEffects:
                 "to counter() instead.",
                 name=target.name,
             )
-        _, initial, minimum, maximum, shards = target.rules
-        rules = {"initial": initial, "minimum": minimum, "maximum": maximum, "shards": shards}
         key = (NAME, target.name, target.store)
         args: dict[str, Any] = {"counter": target.name, "using": target.store, "amount": amount}
-        args |= rules
+        args |= _options_of(target.rules)
         branch_plan.make_enlistment(
             NAME, args
         )  # validate this amount before it disappears in the sum
         staged = effects.get(key)
         if staged is not None:
-            if any(staged[option] != rules[option] for option in rules):
+            if {**staged, "amount": amount} != args:
                 raise InvalidArgument(
                     f"counter {target.name!r} was already used with different options in this "
                     "transaction; pass the same options each time.",
@@ -74,6 +72,13 @@ class CounterEffects:
         """
         holds = counter_holds(store)
         return holds.cancel(CounterRules(name), branch=branch) is HoldState.CANCELLED
+
+
+def _options_of(rules: CounterRules) -> dict[str, int | None]:
+    """Return the options for which `counter()` gives these rules."""
+    bounds = {"minimum": rules.minimum, "maximum": rules.maximum}
+    passed = {option: bound for option, bound in bounds.items() if bound is not None}
+    return {"initial": rules.initial, "shards": rules.shards} | passed | dict.fromkeys(rules.lifted)
 
 
 register_provider(COUNTER, CounterEffects())

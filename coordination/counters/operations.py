@@ -24,8 +24,7 @@ logger = logging.getLogger(__name__)
 class DisplayedCounter:
     """A counter's value and options as the operator saw them on a page.
 
-    The options (initial value, bounds, shards) are those of the caller that last changed the
-    counter.
+    The initial value and the shards are those of the caller that last changed the counter.
     """
 
     name: str
@@ -38,15 +37,16 @@ class DisplayedCounter:
 
     @property
     def counter(self) -> Counter:
-        """A `Counter` with this name, store and options, on which the operator's action runs."""
-        return counter(
-            self.name,
-            initial=self.initial,
-            minimum=self.minimum,
-            maximum=self.maximum,
-            shards=self.shards,
-            using=self.store,
-        )
+        """The `Counter` on which the operator's action runs.
+
+        The displayed bounds may be out of date, so they replace no saved bound. They still protect
+        a counter that was last written by a release that saved none.
+        """
+        target = counter(self.name, initial=self.initial, shards=self.shards, using=self.store)
+        if self.shards > 1:
+            return target
+        rules = target.rules._replace(minimum=self.minimum, maximum=self.maximum, is_fallback=True)
+        return Counter(rules, store=target.store)
 
 
 def adjust(displayed: DisplayedCounter, amount: int, *, actor: str, reason: str, op_id: str) -> int:

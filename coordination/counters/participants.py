@@ -17,7 +17,6 @@ from coordination.counters.core.types import (
     ChangeStatus,
     CounterChange,
     CounterOperation,
-    CounterReading,
     CounterRules,
 )
 from coordination.counters.stores.backends import counter_holds, counter_store
@@ -28,6 +27,7 @@ from coordination.exceptions import (
     StoreUnavailable,
 )
 from coordination.failpoints import hit
+from coordination.kernel.json_values import INTEGER_MAX
 from coordination.kernel.settings.values import DATABASE
 from coordination.kernel.suggestions import unknown_message
 from coordination.transactions.core.types import Mode
@@ -44,6 +44,11 @@ from coordination.transactions.participants.registry import Participant, Partici
 
 NAME = "concord.counter.add"
 OPTIONS = ("counter", "amount", "using", "initial", "minimum", "maximum", "shards")
+LIFTED = {"minimum": -INTEGER_MAX, "maximum": INTEGER_MAX}
+"""What stands for a lifted bound in a branch's arguments, where None means the saved bound.
+
+A worker of 0.9 can run such a branch too. In return, a transaction cannot remove a bound.
+"""
 
 
 def place(args: Mapping[str, Any]) -> ParticipantRoute:
@@ -70,7 +75,7 @@ def place(args: Mapping[str, Any]) -> ParticipantRoute:
         using=store.using if store.backend == DATABASE else conf.current().transactions.using,
         mode=staged_mode(target.store),
         subject=f"{target.name}@{target.store}",
-        args={"store": target.store, "rules": [*target.rules], "amount": amount},
+        args={"store": target.store, "rules": _encode_rules(target.rules), "amount": amount},
     )
 
 
@@ -82,7 +87,7 @@ def reserve(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
     its minimum or maximum, vote no, which aborts the transaction.
     """
     if staged_mode(store) is Mode.XA:
-        _add(ctx, store, CounterRules(*rules), amount)
+        _add(ctx, store, _decode_rules(rules), amount)
     else:
         hold(ctx, store, rules, amount)
 
@@ -91,7 +96,7 @@ def hold(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
     """Reserve the amount, or vote no if the store or one of the counter's bounds rejects it."""
     try:
         held = counter_holds(store).hold(
-            CounterRules(*rules), amount, branch=ctx.branch, remaining_ms=lambda: remaining_ms(ctx)
+            _decode_rules(rules), amount, branch=ctx.branch, remaining_ms=lambda: remaining_ms(ctx)
         )
     except (BoundExceeded, NotSupportedByStore) as error:
         ctx.vote_no(str(error))
@@ -101,7 +106,7 @@ def hold(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
 
 def confirm(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
     """Add the amount that `reserve` reserved, after the transaction has committed."""
-    declared = CounterRules(*rules)
+    declared = _decode_rules(rules)
     state = counter_holds(store).apply(declared, amount, branch=ctx.branch)
     hit("effect.applied")
     require_applied(state, what=f"counter {declared.name!r} on {store!r}")
@@ -109,7 +114,7 @@ def confirm(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
 
 def cancel(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
     """Release the amount that `reserve` reserved, after the transaction has aborted."""
-    declared = CounterRules(*rules)
+    declared = _decode_rules(rules)
     state = counter_holds(store).cancel(declared, branch=ctx.branch)
     hit("effect.cancelled")
     require_cancelled(state, what=f"counter {declared.name!r} on {store!r}")
@@ -120,7 +125,7 @@ def ended(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
 
     This is called once the branch's outcome is saved, when the record is no longer needed.
     """
-    counter_holds(store).forget(CounterRules(*rules), branch=ctx.branch)
+    counter_holds(store).forget(_decode_rules(rules), branch=ctx.branch)
 
 
 def _add(ctx: Context, store: str, rules: CounterRules, amount: int) -> None:
@@ -138,8 +143,25 @@ def _add(ctx: Context, store: str, rules: CounterRules, amount: int) -> None:
             raise
         ctx.vote_no(f"{type(error).__name__}: {error}")
     if result.status is ChangeStatus.EXCEEDED:
-        current = CounterReading(result.value, result.version)
-        ctx.vote_no(str(bound_exceeded_error(rules, amount, current, store=store)))
+        exceeded = bound_exceeded_error(
+            rules.name, amount, value=result.value, bounds=result.bounds, store=store
+        )
+        ctx.vote_no(str(exceeded))
+
+
+def _encode_rules(rules: CounterRules) -> list[Any]:
+    minimum = LIFTED["minimum"] if "minimum" in rules.lifted else rules.minimum
+    maximum = LIFTED["maximum"] if "maximum" in rules.lifted else rules.maximum
+    return [rules.name, rules.initial, minimum, maximum, rules.shards]
+
+
+def _decode_rules(encoded: list[Any]) -> CounterRules:
+    rules = CounterRules(*encoded)
+    if rules.minimum == LIFTED["minimum"]:
+        rules = rules._replace(minimum=None, lifted=("minimum",))
+    if rules.maximum == LIFTED["maximum"]:
+        rules = rules._replace(maximum=None, lifted=(*rules.lifted, "maximum"))
+    return rules
 
 
 register(

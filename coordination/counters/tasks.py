@@ -5,6 +5,7 @@ from typing import Any
 
 from coordination.celery_support.json_tasks import json_task
 from coordination.counters.api import counter
+from coordination.counters.client.validation import SAVED
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.suggestions import unknown_message
 
@@ -17,8 +18,8 @@ def add(
     *,
     op_id: str,
     initial: int = 0,
-    minimum: int | None = None,
-    maximum: int | None = None,
+    minimum: int | SAVED | None = SAVED,
+    maximum: int | SAVED | None = SAVED,
     shards: int = 1,
     using: str | None = None,
     **unknown: object,
@@ -35,8 +36,8 @@ def get(
     name: str,
     *,
     initial: int = 0,
-    minimum: int | None = None,
-    maximum: int | None = None,
+    minimum: int | SAVED | None = SAVED,
+    maximum: int | SAVED | None = SAVED,
     shards: int = 1,
     using: str | None = None,
     **unknown: object,
@@ -59,8 +60,8 @@ def compare_and_set(  # noqa: PLR0913
     *,
     op_id: str,
     initial: int = 0,
-    minimum: int | None = None,
-    maximum: int | None = None,
+    minimum: int | SAVED | None = SAVED,
+    maximum: int | SAVED | None = SAVED,
     shards: int = 1,
     using: str | None = None,
     **unknown: object,
@@ -81,8 +82,8 @@ def delete(
     *,
     op_id: str,
     initial: int = 0,
-    minimum: int | None = None,
-    maximum: int | None = None,
+    minimum: int | SAVED | None = SAVED,
+    maximum: int | SAVED | None = SAVED,
     shards: int = 1,
     using: str | None = None,
     **unknown: object,

@@ -38,7 +38,7 @@ class CounterState(StrEnum):
     DELETED = "deleted"
     """The counter was deleted. Its record stays for as long as its history."""
     AT_BOUND = "at_bound"
-    """The counter is at its minimum or maximum, as declared by the last caller that used it."""
+    """The counter is at its minimum or maximum."""
     COUNTING = "counting"
     STILL = "still"
 

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from coordination.counters.core.types import SHARDS_MAX, CounterRules
+from coordination.counters.core.types import SHARDS_MAX, Bounds, CounterRules
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel import names
 from coordination.kernel.json_values import INTEGER_MAX
@@ -14,6 +14,8 @@ BATCH_MAX = 1_000
 A larger batch would time out on a store that inserts a row per change.
 """
 HISTORY_MAX = 10_000
+SAVED = sentinel("SAVED")
+"""The default of `minimum` and `maximum`: the bound that is saved with the counter, if any."""
 
 
 def validate_integer(value: object, *, what: str, name: str) -> int:
@@ -42,17 +44,20 @@ def validate_rules(
     """
     name = names.validate_name(name, what="counter name")
     validate_integer(initial, what="initial", name=name)
-    for what, bound in (("minimum", minimum), ("maximum", maximum)):
-        if bound is not None:
-            validate_integer(bound, what=what, name=name)
+    passed = {"minimum": minimum, "maximum": maximum}
+    lifted = tuple(option for option, bound in passed.items() if bound is None)
+    numbers = {
+        option: validate_integer(bound, what=option, name=name)
+        for option, bound in passed.items()
+        if bound is not None and bound is not SAVED
+    }
     if type(shards) is not int or not 1 <= shards <= SHARDS_MAX:
         raise InvalidArgument(
             f"The number of shards of counter {name!r} must be from 1 to {SHARDS_MAX}, not "
             f"{describe_value(shards)}.",
             name=name,
         )
-    rules = CounterRules(name, initial, minimum, maximum, shards)
-    if shards > 1 and (minimum is not None or maximum is not None):
+    if shards > 1 and numbers:
         raise NotSupportedByStore(
             f"Counter {name!r} has both {shards} shards and a bound, but a bound cannot be "
             "checked against a sum of shards that change concurrently. Remove the shards or the "
@@ -60,13 +65,14 @@ def validate_rules(
             name=name,
             store=store,
         )
-    if not rules.lowest <= initial <= rules.highest:
+    bounds = Bounds(**numbers)
+    if not bounds.lowest <= initial <= bounds.highest:
         raise InvalidArgument(
-            f"The initial value of counter {name!r} must be from {rules.lowest} to "
-            f"{rules.highest}, not {initial}.",
+            f"The initial value of counter {name!r} must be from {bounds.lowest} to "
+            f"{bounds.highest}, not {initial}.",
             name=name,
         )
-    return rules
+    return CounterRules(name, initial, bounds.minimum, bounds.maximum, shards, lifted)
 
 
 def validate_op_id(op_id: object, *, name: str) -> str:

@@ -9,7 +9,7 @@ to the same counter do not wait for each other's outcome.
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from coordination.counters.core.types import CounterOperation, CounterReading, CounterRules
+from coordination.counters.core.types import Bounds, CounterOperation
 from coordination.exceptions import BoundExceeded
 
 
@@ -24,25 +24,23 @@ class HoldTotals(NamedTuple):
     positive: int = 0
     """The sum of the positive amounts that prepared transactions have reserved: 0 or more."""
 
-    def allows(self, rules: CounterRules, value: int) -> bool:
+    def allows(self, bounds: Bounds, value: int) -> bool:
         """Return whether a counter at `value` is sure to stay within its minimum and maximum.
 
         The bounds must hold no matter which of the reserved amounts are later committed.
         """
-        return rules.lowest <= value + self.negative and value + self.positive <= rules.highest
+        return bounds.lowest <= value + self.negative and value + self.positive <= bounds.highest
 
-    def allows_adding(self, rules: CounterRules, value: int, amount: int) -> bool:
+    def allows_adding(self, bounds: Bounds, value: int, amount: int) -> bool:
         """Return whether `amount` can be added to a counter at `value` without risking its bounds.
 
         The check assumes the worst case: every amount that prepared transactions have reserved with
-        the same sign as `amount` is added too, and none with the opposite sign.
+        the same sign as `amount` is added too, and none with the opposite sign. Only the bound that
+        the amount moves toward counts, so that a counter outside its bounds can return in steps.
         """
-        least = most = value + amount
         if amount < 0:
-            least += self.negative
-        else:
-            most += self.positive
-        return rules.lowest <= least and most <= rules.highest
+            return value + amount + self.negative >= bounds.lowest
+        return amount == 0 or value + amount + self.positive <= bounds.highest
 
 
 def hold_totals(amounts: Iterable[int]) -> HoldTotals:
@@ -54,10 +52,11 @@ def hold_totals(amounts: Iterable[int]) -> HoldTotals:
 
 
 def bound_exceeded_error(
-    rules: CounterRules,
+    name: str,
     number: int,
-    current: CounterReading,
     *,
+    value: int,
+    bounds: Bounds,
     store: str,
     operation: CounterOperation = CounterOperation.ADD,
 ) -> BoundExceeded:
@@ -67,15 +66,17 @@ def bound_exceeded_error(
     only because open transactions have reserved amounts on the counter, the message says so.
     """
     if operation is CounterOperation.ADD:
-        action, new_value = f"adding {number}", current.value + number
+        action = f"adding {number}"
+        fits_alone = HoldTotals().allows_adding(bounds, value, number)
     else:
-        action, new_value = f"setting it to {number}", number
-    if rules.lowest <= new_value <= rules.highest:
+        action = f"setting it to {number}"
+        fits_alone = HoldTotals().allows(bounds, number)
+    if fits_alone:
         action = f"together with the amounts that open transactions have reserved, {action}"
     return BoundExceeded(
-        f"Counter {rules.name!r} is at {current.value}: {action} would take it outside the "
-        f"range from {rules.lowest} to {rules.highest}. Nothing was written.",
-        name=rules.name,
+        f"Counter {name!r} is at {value}: {action} would take it outside the "
+        f"range from {bounds.lowest} to {bounds.highest}. Nothing was written.",
+        name=name,
         store=store,
-        reason=f"from {rules.lowest} to {rules.highest}",
+        reason=f"from {bounds.lowest} to {bounds.highest}",
     )

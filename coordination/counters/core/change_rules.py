@@ -6,19 +6,19 @@ server.
 
 from coordination.counters.core.capacity_holds import HoldTotals
 from coordination.counters.core.types import (
+    Bounds,
     ChangeResult,
     ChangeStatus,
     CounterChange,
     CounterOperation,
     CounterReading,
-    CounterRules,
 )
 
 NO_HOLDS = HoldTotals()
 
 
 def decide(
-    rules: CounterRules, current: CounterReading, change: CounterChange, held: HoldTotals = NO_HOLDS
+    bounds: Bounds, current: CounterReading, change: CounterChange, held: HoldTotals = NO_HOLDS
 ) -> ChangeResult:
     """Return the result of applying `change` to the counter's `current` value, without writing it.
 
@@ -30,12 +30,12 @@ def decide(
         return ChangeResult(ChangeStatus.MISMATCH, value, version, change.signature)
     if change.operation is CounterOperation.ADD:
         new = value + change.number
-        allowed = held.allows_adding(rules, value, change.number)
+        allowed = held.allows_adding(bounds, value, change.number)
     else:
         new = change.number
-        allowed = held.allows(rules, new)
+        allowed = held.allows(bounds, new)
     if not allowed:
-        return ChangeResult(ChangeStatus.EXCEEDED, value, version, change.signature)
+        return ChangeResult(ChangeStatus.EXCEEDED, value, version, change.signature, bounds)
     return ChangeResult(ChangeStatus.DONE, new, version + 1, change.signature)
 
 
@@ -49,3 +49,13 @@ def decide_deletion(
     if is_deleted or not version or change.expected not in (None, value):
         return ChangeResult(ChangeStatus.MISMATCH, value, version, change.signature)
     return ChangeResult(ChangeStatus.DONE, change.number, version + 1, change.signature)
+
+
+def leaves_no_counter(deletion: ChangeResult, *, is_deleted: bool) -> bool:
+    """Return whether the counter is gone after a deletion with this result, so its bounds must go.
+
+    A counter that did not exist (`is_deleted`, or version 0) may have those of a refused write.
+    """
+    if deletion.status is ChangeStatus.MISMATCH:
+        return is_deleted or not deletion.version
+    return deletion.status is ChangeStatus.DONE

@@ -6,6 +6,8 @@ from typing import Any
 
 from coordination.counters.core.types import (
     DELETED,
+    NO_BOUNDS,
+    Bounds,
     CounterChange,
     CounterHistoryEntry,
     CounterOperation,
@@ -37,16 +39,12 @@ def parse_counter_key(key: str) -> tuple[str, str, int]:
 def event_note(rules: CounterRules, change: CounterChange | None = None) -> dict[str, Any]:
     """Return the extra data to store with a counter event.
 
-    This is the counter's options (initial value, bounds, shards), without those at their defaults.
-    For an operator's manual change, it also has the actor and the reason.
+    This is the counter's initial value and shards, unless they are the defaults. For an operator's
+    manual change, it also has the actor and the reason. The store adds a `bounds_note`.
     """
     note: dict[str, Any] = {}
     if rules.initial:
         note["initial"] = rules.initial
-    if rules.minimum is not None:
-        note["minimum"] = rules.minimum
-    if rules.maximum is not None:
-        note["maximum"] = rules.maximum
     if rules.shards > 1:
         note["shards"] = rules.shards
     if change is not None and change.actor:
@@ -54,6 +52,26 @@ def event_note(rules: CounterRules, change: CounterChange | None = None) -> dict
     if change is not None and change.operation is CounterOperation.DELETE:
         note["deleted"] = True
     return note
+
+
+def bounds_note(*, checked: Bounds, saved: Bounds) -> dict[str, Any]:
+    """Return an event's data about the bounds that its change was checked against, and has left."""
+    note: dict[str, Any] = {
+        option: bound for option, bound in checked._asdict().items() if bound is not None
+    }
+    if saved != NO_BOUNDS:
+        note["bounds"] = list(saved)
+    return note
+
+
+def checked_bounds(data: Mapping[str, Any]) -> Bounds:
+    """Return the bounds that the change with this event data was checked against."""
+    return Bounds(data.get("minimum"), data.get("maximum"))
+
+
+def saved_bounds(data: Mapping[str, Any]) -> Bounds:
+    """Return the counter's bounds after the change. Up to 0.9, an event has only its caller's."""
+    return Bounds(*data["bounds"]) if "bounds" in data else checked_bounds(data)
 
 
 def is_deletion(data: Mapping[str, Any]) -> bool:

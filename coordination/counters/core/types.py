@@ -24,6 +24,26 @@ class CounterOperation(StrEnum):
     DELETE = "delete"
 
 
+class Bounds(NamedTuple):
+    """A counter's minimum and maximum. None stands for no bound."""
+
+    minimum: int | None = None
+    maximum: int | None = None
+
+    @property
+    def lowest(self) -> int:
+        """The lowest allowed value: `minimum`, or -INTEGER_MAX if there is none."""
+        return -INTEGER_MAX if self.minimum is None else self.minimum
+
+    @property
+    def highest(self) -> int:
+        """The highest allowed value: `maximum`, or INTEGER_MAX if there is none."""
+        return INTEGER_MAX if self.maximum is None else self.maximum
+
+
+NO_BOUNDS = Bounds()
+
+
 class CounterRules(NamedTuple):
     """The name and the options that a counter was declared with."""
 
@@ -31,19 +51,14 @@ class CounterRules(NamedTuple):
     initial: int = 0
     """The value before the first write, and after `reset`."""
     minimum: int | None = None
+    """The minimum that the caller passed, if any. Without one, the saved minimum applies."""
     maximum: int | None = None
     shards: int = 1
     """The number of PostgreSQL rows that the counter is spread over, to reduce lock contention."""
-
-    @property
-    def lowest(self) -> int:
-        """The counter's lowest allowed value: `minimum`, or -INTEGER_MAX if there is none."""
-        return -INTEGER_MAX if self.minimum is None else self.minimum
-
-    @property
-    def highest(self) -> int:
-        """The counter's highest allowed value: `maximum`, or INTEGER_MAX if there is none."""
-        return INTEGER_MAX if self.maximum is None else self.maximum
+    lifted: tuple[str, ...] = ()
+    """The bounds that the caller passed as None, to ignore them: "minimum", "maximum" or both."""
+    is_fallback: bool = False
+    """Whether `minimum` and `maximum` apply only where the counter has no saved bound."""
 
 
 class CounterChange(NamedTuple):
@@ -115,6 +130,8 @@ class ChangeResult(NamedTuple):
     If it differs from the request's `CounterChange.signature`, the caller has reused the op id for
     another change.
     """
+    bounds: Bounds = NO_BOUNDS
+    """The bounds that apply to the caller, if the status is EXCEEDED. They are not stored."""
 
 
 class CounterReading(NamedTuple):

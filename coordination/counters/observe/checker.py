@@ -16,8 +16,13 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
-from coordination.counters.core.events import is_deletion
-from coordination.counters.core.types import CounterReading, TombstoneReading
+from coordination.counters.core.events import checked_bounds, is_deletion
+from coordination.counters.core.types import (
+    EVENT_KINDS,
+    CounterOperation,
+    CounterReading,
+    TombstoneReading,
+)
 from coordination.counters.observe.projection import CHANGES, RESYNCED, version_range
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.violations import Finding
@@ -35,7 +40,7 @@ class CounterViolationKind(StrEnum):
     VERSION_FELL = "version_fell"
     """The counter's version did not increase, which means that the store lost an earlier write."""
     BOUND_CROSSED = "bound_crossed"
-    """A change took the counter past a bound that its caller declared."""
+    """A change took the counter past a bound that the store should have enforced."""
     STRAYED = "changed_aside"
     """The counter's value in its store differs from the value computed from its events."""
 
@@ -236,6 +241,8 @@ def _check(
     first, last = version_range(event)
     before, after = int(data["before"]), int(data["after"])
     doubled = doubled or ("a moment before" if data.get("doubled") else "")
+    # After a deletion, an addition starts from its caller's initial value instead of `before`.
+    may_follow_deletion = first > 1 and (state.is_deleted or not state.known)
     if state.is_deleted and first == 1:  # The tombstone was removed, and this is a new counter.
         state.restart_at(before, 0)
     state.note_loss(first - 1)
@@ -256,7 +263,12 @@ def _check(
     else:
         state.sum += after - before
     state.value, state.writes = after, last
-    yield from _check_bounds(data, after, last)
+    if event.kind != EVENT_KINDS[CounterOperation.ADD]:
+        yield from _check_bounds(data, after, last, can_fall=True, can_rise=True)
+    elif not may_follow_deletion:
+        yield from _check_bounds(
+            data, after, last, can_fall=after < before, can_rise=after > before
+        )
     counts.changes += last - first + 1
     counts.op_ids += last - first + (0 if doubled else 1)
     counts.by_hand += bool(event.actor)
@@ -292,9 +304,14 @@ def _discontinuity(state: CounterAuditState, *, first: int, before: int, id_: st
     return CounterViolationKind.CHAIN_BROKEN, summary, evidence
 
 
-def _check_bounds(data: Mapping[str, Any], after: int, version: int) -> Iterator[_RawViolation]:
-    low, high = data.get("minimum"), data.get("maximum")
-    if (low is not None and after < low) or (high is not None and after > high):
+def _check_bounds(
+    data: Mapping[str, Any], after: int, version: int, *, can_fall: bool, can_rise: bool
+) -> Iterator[_RawViolation]:
+    """Check the bounds that a change moved toward. It may have started outside the other one."""
+    low, high = checked_bounds(data)
+    is_too_low = can_fall and low is not None and after < low
+    is_too_high = can_rise and high is not None and after > high
+    if is_too_low or is_too_high:
         summary = (
             f"version {version:,} set the value to {after:,}, which is outside the declared bounds"
         )

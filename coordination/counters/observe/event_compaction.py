@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from coordination.counters.core.events import is_deletion
+from coordination.counters.core.events import checked_bounds, is_deletion
 from coordination.counters.stores.event_source import CounterChangeEvent, ImportedCounterEvent
 
 UNCOMPACTED_TAIL = 10
@@ -92,7 +92,15 @@ def _continues(one: ChangeRun, other: ChangeRun) -> bool:
         and one.last.kind == other.last.kind
         and one.last.version + 1 == other.first
         and one.last.after == other.before
+        and _starts_within_bounds(other)
     )
+
+
+def _starts_within_bounds(run: ChangeRun) -> bool:
+    """Merged with the change that left the bounds, a step back would look like their crossing."""
+    bounds = checked_bounds(run.last.note)
+    is_readable = all(isinstance(bound, int | None) for bound in bounds)
+    return is_readable and bounds.lowest <= run.before <= bounds.highest
 
 
 def _merged(group: Sequence[ChangeRun]) -> Iterable[ChangeRun]:

@@ -17,6 +17,7 @@ from coordination.counters.core.events import (
     counter_key,
     is_deletion,
     parse_counter_key,
+    saved_bounds,
 )
 from coordination.counters.core.types import DELETED, EVENT_KINDS
 from coordination.kernel.events import StoreEvent
@@ -235,7 +236,7 @@ def _changed(record: CounterRecordState, event: StoreEvent, *, skipped: bool) ->
     before, after, count = int(data["before"]), int(data["after"]), last - first + 1
     op_id, reason = str(data["id"]), str(data.get("reason", ""))
     initial, shards = int(data.get("initial", 0)), int(data.get("shards", 1))
-    minimum, maximum = _optional_int(data.get("minimum")), _optional_int(data.get("maximum"))
+    minimum, maximum = map(_optional_int, saved_bounds(data))
     record.gap = skipped and (first != record.writes + 1 or before != record.display_value)
     record.value, record.writes, record.changed_us = after, last, event.at_us
     record.initial, record.shards = initial, shards

@@ -53,7 +53,7 @@ class CounterRecord(models.Model):
 
     Read it from the row of shard 0, which holds the totals of the whole counter.
     """
-    # The options that the last caller declared.
+    # The last caller's initial value and shards, and the saved bounds after its change.
     initial = models.BigIntegerField()
     minimum = models.BigIntegerField(null=True)
     maximum = models.BigIntegerField(null=True)

@@ -30,6 +30,8 @@ class StoredCounter(Protocol):
     def change(self, change: CounterChange) -> ChangeResult:
         """Apply the change to the counter, and return the result.
 
+        The same atomic step reads and saves the counter's bounds, as `core.bounds` decides.
+
         If `change.id` was used before, apply nothing and return the stored result of that first
         call.
         """

@@ -15,6 +15,9 @@ class CounterRow(models.Model):
     shard = models.IntegerField()
     value = models.BigIntegerField()
     version = models.BigIntegerField()
+    minimum = models.BigIntegerField(null=True)
+    """The saved minimum. Only shard 0 has bounds."""
+    maximum = models.BigIntegerField(null=True)
 
     class Meta:
         db_table = "concord_counter"

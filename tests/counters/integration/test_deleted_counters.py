@@ -264,15 +264,15 @@ def test_a_stalled_writer_does_not_overwrite_a_new_znode_of_equal_version(
     count("a", 1)
     counter("a").delete()
     expire()
-    read_node = CounterCall.read_node
+    read_for_write = CounterCall.read_for_write
 
     def read_and_stall(call):
-        monkeypatch.setattr(CounterCall, "read_node", read_node)
-        snapshot = read_node(call)
+        monkeypatch.setattr(CounterCall, "read_for_write", read_for_write)
+        snapshot = read_for_write(call)
         assert remove_tombstones() == ["a"]
         count("a", 10, 10)
         return snapshot
 
-    monkeypatch.setattr(CounterCall, "read_node", read_and_stall)
+    monkeypatch.setattr(CounterCall, "read_for_write", read_and_stall)
 
     assert count("a", 1) == 21

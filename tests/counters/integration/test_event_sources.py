@@ -25,6 +25,7 @@ from coordination.counters.stores.backends import (
 )
 from coordination.counters.stores.event_source import CounterShardKey
 from coordination.counters.stores.redis.store import shard_of, shard_prefix
+from coordination.exceptions import BoundExceeded
 from coordination.observing.event_log import EventLog
 from coordination.observing.losses.tables import LossReport
 from coordination.observing.polling_loop import drain
@@ -103,6 +104,40 @@ def zookeeper(zookeeper_counters: str, settings: Settings) -> str:
 @pytest.fixture
 def name() -> str:
     return f"test:{secrets.token_hex(6)}"
+
+
+def test_record_shows_the_saved_bounds_and_an_overdraft_is_no_violation(
+    using: str, name: str
+) -> None:
+    counter(name, initial=5, minimum=0, maximum=50).add(1)
+    counter(name, minimum=None).add(-40)
+    counter(name).add_many([1] * 30)
+    counter(name, minimum=None).add(-1)
+    asking = comparing()
+    judged(asking)
+    verdict = audit(asking)
+    row = record(name, store=using)
+
+    assert (row.value, row.minimum, row.maximum) == (-5, 0, 50)
+    assert (verdict.state, verdict.reason) == ("HOLDS", "")
+
+
+def test_addition_by_name_to_a_deleted_counter_with_bounds_is_no_violation(
+    using: str, name: str
+) -> None:
+    stock = counter(name, initial=10, minimum=5)
+    stock.add(1)
+    stock.delete()
+    judged()
+    assert record(name, store=using).minimum is None
+
+    assert isinstance(stock.add_many([-9])[0], BoundExceeded)
+    assert counter(name).add(1) == 1
+    asking = comparing()
+    judged(asking)
+
+    assert audit(asking).state == "HOLDS"
+    assert record(name, store=using).minimum == 5
 
 
 def test_changes_are_recorded_and_audited_on_every_store(using: str, name: str) -> None:

@@ -111,8 +111,8 @@ def test_first_attempt_arriving_after_the_retry_is_ignored(own: OwnRedis) -> Non
         # The retry arrives first, so the retry is the one that counts.
         told = script(*cell._script_arguments(change, is_retry=True))
         version = cell.read().version
-        assert script(*cell._script_arguments(change)) == told
-        assert script(*cell._script_arguments(change, is_retry=True)) == told
+        assert script(*cell._script_arguments(change)).split() == told.split()
+        assert script(*cell._script_arguments(change, is_retry=True)).split() == told.split()
         assert cell.read().version == version
     store.close()
 
@@ -192,7 +192,7 @@ def test_calls_without_an_op_id_store_no_result(own: OwnRedis) -> None:
         made = {
             key.partition("}:")[2].partition(":")[0] for key in set(client.scan_iter()) - before
         }
-        assert made <= {"value", "events"}
+        assert made <= {"value", "bounds", "events"}
 
 
 def test_change_is_not_applied_if_its_event_fails(own: OwnRedis) -> None:

@@ -106,6 +106,24 @@ def test_concurrent_adds_with_lost_replies_count_once(
         registry.zookeeper_store("zookeeper").close()
 
 
+def test_old_value_is_not_checked_against_new_bounds(
+    zookeeper_store: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name = secrets.token_hex(6)
+    counter(name, using=zookeeper_store, minimum=-10).set(0)
+    execute = store.CounterCall._execute
+
+    def write_before_the_last_read(call: store.CounterCall, *requests: Any) -> list[Any]:
+        monkeypatch.undo()
+        replies = execute(call, *requests[:-1])
+        counter(name, using=zookeeper_store, minimum=0).set(100)
+        return replies + execute(call, requests[-1])
+
+    monkeypatch.setattr(store.CounterCall, "_execute", write_before_the_last_read)
+
+    assert counter(name, using=zookeeper_store).add(-5) == 95
+
+
 @pytest.mark.slow
 @pytest.mark.usefixtures("own")
 def test_values_and_results_survive_a_restart(own_zookeeper: OwnZooKeeper) -> None:

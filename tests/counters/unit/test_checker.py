@@ -131,6 +131,15 @@ def test_a_bound_that_was_crossed_is_found() -> None:
     assert found.kind is CounterViolationKind.BOUND_CROSSED
 
 
+def test_only_an_addition_may_stay_outside_a_bound_that_it_moves_toward() -> None:
+    overdraft = change(1, 0, -5, bounds=[0, None])
+
+    assert judged([overdraft, change(2, -5, -4, minimum=0)])[2] == []
+    for wrong in (change(2, -5, -6, minimum=0), change(2, -5, -4, minimum=0, kind="counter.set")):
+        (found,) = judged([overdraft, wrong])[2]
+        assert found.kind is CounterViolationKind.BOUND_CROSSED
+
+
 def test_gap_causes_no_violation() -> None:
     lost = [change(1, 0, 1), change(4, 3, 4), change(5, 4, 5), change(6, 9, 10)]
     watch, counts, findings = judged(lost)

@@ -7,14 +7,14 @@ import pytest
 from coordination.counters.core.capacity_holds import HoldTotals, hold_totals
 from coordination.counters.core.change_rules import decide
 from coordination.counters.core.types import (
+    Bounds,
     ChangeStatus,
     CounterChange,
     CounterOperation,
     CounterReading,
-    CounterRules,
 )
 
-RULES = CounterRules("a", minimum=0, maximum=3)
+BOUNDS = Bounds(minimum=0, maximum=3)
 AMOUNTS = (-2, -1, 0, 1, 2)
 State = tuple[int, tuple[int, ...]]
 """A counter's value, and the amounts that transactions have reserved on it."""
@@ -33,13 +33,13 @@ def next_to(state: State) -> set[State]:
     room = hold_totals(holds)
     found: set[State] = set()
     for amount in AMOUNTS:
-        if len(holds) < 3 and room.allows_adding(RULES, value, amount):
+        if len(holds) < 3 and room.allows_adding(BOUNDS, value, amount):
             found.add((value, tuple(sorted((*holds, amount)))))
         for change in (
             CounterChange(CounterOperation.ADD, "i", amount),
             CounterChange(CounterOperation.SET, "i", amount),
         ):
-            answer = decide(RULES, CounterReading(value, 0), change, room)
+            answer = decide(BOUNDS, CounterReading(value, 0), change, room)
             found.add((answer.value, holds))
     for index, amount in enumerate(holds):
         left = (*holds[:index], *holds[index + 1 :])
@@ -69,7 +69,7 @@ def test_no_order_of_commits_and_aborts_crosses_a_bound() -> None:
 def test_hold_is_rejected_only_if_it_could_cross_a_bound() -> None:
     for value, holds in reachable():
         for amount in AMOUNTS:
-            if not hold_totals(holds).allows_adding(RULES, value, amount):
+            if not hold_totals(holds).allows_adding(BOUNDS, value, amount):
                 assert any(not 0 <= end + amount <= 3 for end in ends_of((value, holds))), (
                     value,
                     holds,
@@ -91,6 +91,6 @@ def test_hold_is_rejected_only_if_it_could_cross_a_bound() -> None:
     ],
 )
 def test_changes_leave_capacity_for_holds(change: CounterChange, ending: ChangeStatus) -> None:
-    answer = decide(RULES, CounterReading(2, 5), change, HoldTotals(negative=-1, positive=1))
+    answer = decide(BOUNDS, CounterReading(2, 5), change, HoldTotals(negative=-1, positive=1))
 
     assert answer.status is ending

@@ -6,11 +6,11 @@ import pytest
 
 from coordination.counters.core.change_rules import decide
 from coordination.counters.core.types import (
+    Bounds,
     ChangeStatus,
     CounterChange,
     CounterOperation,
     CounterReading,
-    CounterRules,
 )
 from tests.support.linearizability.checker import (
     Linearizable,
@@ -118,6 +118,6 @@ def test_unknown_operation_is_an_error() -> None:
 def test_only_a_successful_change_increments_the_version(
     change: CounterChange, ending: ChangeStatus, value: int
 ) -> None:
-    answer = decide(CounterRules("a", minimum=0, maximum=10), CounterReading(4, 2), change)
+    answer = decide(Bounds(minimum=0, maximum=10), CounterReading(4, 2), change)
 
-    assert answer == (ending, value, 3 if ending is ChangeStatus.DONE else 2, change.signature)
+    assert answer[:4] == (ending, value, 3 if ending is ChangeStatus.DONE else 2, change.signature)

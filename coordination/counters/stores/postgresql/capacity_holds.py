@@ -7,25 +7,29 @@ branch's barrier row, and that row filters out late and repeated calls.
 import json
 from collections.abc import Callable
 
+from coordination.counters.core.bounds import enforced_bounds
 from coordination.counters.core.capacity_holds import bound_exceeded_error
-from coordination.counters.core.events import event_note
+from coordination.counters.core.events import bounds_note, event_note
 from coordination.counters.core.types import (
     EVENT_KINDS,
+    NO_BOUNDS,
+    Bounds,
     ChangeStatus,
     CounterOperation,
-    CounterReading,
     CounterRules,
 )
 from coordination.counters.stores.postgresql.store import (
     SHARDED,
     PostgresCounterStore,
     encode_limits,
+    parse_bounds,
     sharded_error,
 )
 from coordination.kernel.capacity_holds import ActiveHold, HoldState
 
 CREATE_HOLD = """
-SELECT * FROM concord_counter_create_hold(
+SELECT ending, value, CASE ending WHEN 'exceeded' THEN concord_counter_bounds(%(name)s) END
+FROM concord_counter_create_hold(
     p_name => %(name)s, p_shards => %(shards)s, p_limits => %(limits)s,
     p_wait_ms => %(wait_ms)s, p_branch => %(branch)s, p_amount => %(amount)s)"""
 APPLY_HOLD = """
@@ -56,16 +60,19 @@ class PostgresCounterHolds:
             "branch": branch,
             "amount": amount,
         }
-        ((status, value, version),) = store.run(CREATE_HOLD, params, name=rules.name)
+        ((status, value, saved),) = store.run(CREATE_HOLD, params, name=rules.name)
         if status == SHARDED:
             raise sharded_error(rules.name, store=store.alias)
         if ChangeStatus(status) is ChangeStatus.EXCEEDED:
-            current = CounterReading(value, version)
-            raise bound_exceeded_error(rules, amount, current, store=store.alias)
+            bounds = enforced_bounds(rules, parse_bounds(saved))
+            raise bound_exceeded_error(
+                rules.name, amount, value=value, bounds=bounds, store=store.alias
+            )
         return HoldState.HELD
 
     def apply(self, rules: CounterRules, amount: int, *, branch: str) -> HoldState:
         store = self._counters
+        own_bounds = bounds_note(checked=Bounds(rules.minimum, rules.maximum), saved=NO_BOUNDS)
         params = {
             "node": store.node,
             "name": rules.name,
@@ -73,7 +80,7 @@ class PostgresCounterHolds:
             "wait_ms": store.wait_ms(joined=store.joined),
             "branch": branch,
             "kind": EVENT_KINDS[CounterOperation.ADD],
-            "note": json.dumps(event_note(rules)),
+            "note": json.dumps(event_note(rules) | own_bounds),
         }
         ((applied,),) = store.run(APPLY_HOLD, params, name=rules.name)
         return HoldState.APPLIED if applied else HoldState.GONE

@@ -26,6 +26,9 @@
 --   p_kind  the kind of the event to emit
 --   p_note  extra event data: the counter's options, and the actor and reason of a manual change
 --
+-- Shard 0 has the saved bounds. p_limits is the caller's initial, lowest and highest value, and
+-- then the `BoundUse` of each bound (../../core/bounds.py). A caller of 0.9 passes no uses.
+--
 -- History is read with concord_recent_counter_events, in observing/storage/functions.sql.
 
 
@@ -49,7 +52,9 @@ BEGIN
     ignored := set_config('lock_timeout', p_wait_ms::text, true);
     -- Updating at once is cheaper than locking first, and rarely has to be undone.
     UPDATE concord_counter r SET value = r.value + p_number, version = r.version + 1
-    WHERE r.name = p_name AND r.shard = 0 AND r.value + p_number BETWEEN p_limits[2] AND p_limits[3]
+    WHERE r.name = p_name AND r.shard = 0
+        AND r.value + p_number >= concord_counter_limit(r.minimum, p_limits[2], p_limits[4])
+        AND r.value + p_number <= concord_counter_limit(r.maximum, p_limits[3], p_limits[5])
     RETURNING * INTO c;
     IF FOUND THEN
         is_usual := NOT (
@@ -64,6 +69,12 @@ BEGIN
             is_usual := FOUND;
         END IF;
         IF is_usual THEN
+            IF c.minimum IS NOT NULL OR c.maximum IS NOT NULL
+                OR p_limits[2] > -9007199254740991 OR p_limits[3] < 9007199254740991
+            THEN
+                p_note := p_note || concord_counter_limits_note(concord_counter_limits(c, p_limits));
+                c := concord_counter_save_bounds(c, p_limits, true);
+            END IF;
             c := concord_counter_emit(c, c.value - p_number, p_node, p_kind, p_call, p_note);
             ending := 'done';
             value := c.value;
@@ -86,7 +97,6 @@ END $$;
 -- Apply one change, or return the saved result of the first call with the same op id.
 -- Called by StoredCounter.change(), concord_counter_add and concord_counter_change_many.
 --
---   p_limits    the initial, lowest and highest value
 --   p_wait_ms   how long to wait for the row lock
 --   p_shard     the shard that an addition tries first
 --   p_verb      the operation: 'add' adds p_number, and any other sets the counter to p_number
@@ -107,6 +117,7 @@ DECLARE
     c concord_counter;
     other concord_counter;
     wanted bigint := p_number;
+    limits bigint[];
     former text := current_setting('lock_timeout');
     is_sharded boolean;
     has_holds boolean;
@@ -151,11 +162,13 @@ BEGIN
         IF p_verb = 'add' THEN wanted := value + p_number; END IF;
         version := c.version;
         said := p_said;
+        limits := concord_counter_limits(c, p_limits);
         IF is_sharded THEN ending := 'sharded';
         ELSIF p_expected <> value THEN ending := 'mismatch';
-        ELSIF wanted NOT BETWEEN p_limits[2] AND p_limits[3] THEN ending := 'exceeded';
+        ELSIF wanted < limits[2] AND (p_verb <> 'add' OR p_number < 0) THEN ending := 'exceeded';
+        ELSIF wanted > limits[3] AND (p_verb <> 'add' OR p_number > 0) THEN ending := 'exceeded';
         ELSIF has_holds AND NOT concord_counter_fits(
-            p_name, p_limits, wanted, CASE WHEN p_verb = 'add' THEN p_number END)
+            p_name, limits, wanted, CASE WHEN p_verb = 'add' THEN p_number END)
         THEN ending := 'exceeded';
         ELSE
             ending := 'done';
@@ -178,6 +191,8 @@ BEGIN
         IF is_repeat THEN
             SELECT a.ending, a.value, a.version, a.said INTO ending, value, version, said
                 FROM concord_counter_answer a WHERE a.name = p_name AND a.call = p_call;
+        ELSIF ending IN ('mismatch', 'exceeded') THEN
+            c := concord_counter_save_bounds(c, p_limits, false);
         ELSIF ending = 'done' THEN
             -- Setting a sharded counter puts the whole value in shard 0.
             IF p_shards > 1 AND p_verb <> 'add' THEN
@@ -189,6 +204,11 @@ BEGIN
             END IF;
             IF is_deleted AND p_verb = 'add' THEN
                 p_number := p_number + concord_counter_restart(p_name, p_limits[1]);
+            END IF;
+            c := concord_counter_save_bounds(c, p_limits, true);
+            -- Only a value that is in one row can be compared with the bounds.
+            IF value = (CASE WHEN p_verb = 'add' THEN c.value + p_number ELSE p_number END) THEN
+                p_note := p_note || concord_counter_limits_note(limits);
             END IF;
             c := concord_counter_write(c, p_node, p_kind, p_call,
                 CASE WHEN p_verb = 'add' THEN c.value + p_number ELSE p_number END, p_note);
@@ -234,8 +254,8 @@ BEGIN
 END $$;
 
 
--- Delete a counter: reset all its shards, and write its tombstone. The arguments are as in
--- concord_counter_change. p_held_kept_ms replaces p_kept_ms for the ending 'held'.
+-- Delete a counter: reset all its shards, remove its bounds, and write its tombstone. The arguments
+-- are as in concord_counter_change. p_held_kept_ms replaces p_kept_ms for the ending 'held'.
 -- Called by StoredCounter.change().
 --
 -- Returns the ending 'done', 'held', or 'mismatch' if there is no counter with the expected value.
@@ -273,9 +293,18 @@ BEGIN
             p_note := jsonb_build_object('shards', least(cardinality(shards), 64)) || p_note;
         END IF;
         FOREACH c IN ARRAY shards LOOP
+            c.minimum := NULL;
+            c.maximum := NULL;
             PERFORM concord_counter_write(
                 c, p_node, p_kind, p_call, CASE WHEN c.shard = 0 THEN value ELSE 0 END, p_note);
         END LOOP;
+    END IF;
+    -- A refused write may have saved bounds for a counter that does not exist.
+    IF ending = 'done'
+        OR ending = 'mismatch' AND (version = 0 OR concord_counter_is_deleted(p_name))
+    THEN
+        UPDATE concord_counter r SET minimum = NULL, maximum = NULL
+        WHERE r.name = p_name AND r.shard = 0 AND num_nonnulls(r.minimum, r.maximum) > 0;
     END IF;
     -- Locking a counter that does not exist has created a row, which must not stay either.
     IF ending = 'done' OR (version = 0 AND shards IS NOT NULL) THEN
@@ -442,12 +471,14 @@ BEGIN
     IF EXISTS (SELECT FROM concord_counter_hold h WHERE h.name = p_name AND h.branch = p_branch)
     THEN ending := 'done';
     ELSIF p_shards = 1 AND last_shard > 0 THEN ending := 'sharded';
-    ELSIF NOT concord_counter_fits(p_name, p_limits, value + p_amount, p_amount)
+    ELSIF NOT concord_counter_fits(
+        p_name, concord_counter_limits(c, p_limits), value + p_amount, p_amount)
     THEN ending := 'exceeded';
     ELSE
         ending := 'done';
         INSERT INTO concord_counter_hold (name, branch, amount, at_us)
             VALUES (p_name, p_branch, p_amount, concord_now_us());
+        c := concord_counter_save_bounds(c, p_limits, false);
         -- A writer whose snapshot is too old to show the hold now gets a serialization failure.
         UPDATE concord_counter r SET value = r.value WHERE r.name = p_name AND r.shard = c.shard;
     END IF;
@@ -455,7 +486,7 @@ END $$;
 
 
 -- Delete a branch's hold and add its amount, whatever the bounds. Returns the number of holds: 1,
--- or 0 if the branch has none.
+-- or 0 if the branch has none. p_note has the caller's bounds, which are saved.
 -- Called by CounterHolds.apply().
 CREATE OR REPLACE FUNCTION concord_counter_apply_hold(
     p_node text, p_name text, p_initial bigint, p_wait_ms bigint, p_branch text, p_kind text,
@@ -476,7 +507,11 @@ BEGIN
     IF concord_counter_is_deleted(p_name) THEN
         reserved := reserved + concord_counter_restart(p_name, p_initial);
     END IF;
-    PERFORM concord_counter_write(c, p_node, p_kind, p_branch, c.value + reserved, p_note);
+    c := concord_counter_save_bounds(c, ARRAY[
+        p_initial, (p_note->>'minimum')::bigint, (p_note->>'maximum')::bigint,
+        (p_note ? 'minimum')::integer, (p_note ? 'maximum')::integer], true);
+    PERFORM concord_counter_write(
+        c, p_node, p_kind, p_branch, c.value + reserved, p_note - 'minimum' - 'maximum');
     RETURN 1;
 END $$;
 
@@ -489,10 +524,81 @@ CREATE OR REPLACE FUNCTION concord_counter_fits(
     p_name text, p_limits bigint[], p_value bigint, p_added bigint
 ) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN (SELECT p_value + coalesce(sum(least(h.amount, 0)), 0) >= p_limits[2]
-            AND p_value + coalesce(sum(greatest(h.amount, 0)), 0) <= p_limits[3]
-        FROM concord_counter_hold h
-        WHERE h.name = p_name AND (p_added IS NULL OR (h.amount < 0) = (p_added < 0)));
+    RETURN (SELECT (coalesce(p_added >= 0, false)
+                OR p_value + coalesce(sum(least(h.amount, 0)), 0) >= p_limits[2])
+            AND (coalesce(p_added <= 0, false)
+                OR p_value + coalesce(sum(greatest(h.amount, 0)), 0) <= p_limits[3])
+        FROM concord_counter_hold h WHERE h.name = p_name);
+END $$;
+
+
+-- Return the limit that a write is checked against. The rule is `BoundRequest.enforced`.
+-- Called by concord_counter_add and concord_counter_limits.
+CREATE OR REPLACE FUNCTION concord_counter_limit(p_saved bigint, p_limit bigint, p_use bigint)
+RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN p_use = 2 THEN coalesce(p_saved, p_limit) ELSE p_limit END
+$$;
+
+
+-- Return the initial value, and the lowest and highest value that a write to this row may leave.
+-- Called by the functions that change a counter or create a hold.
+CREATE OR REPLACE FUNCTION concord_counter_limits(c concord_counter, p_limits bigint[])
+RETURNS bigint[] LANGUAGE sql IMMUTABLE AS $$
+    SELECT ARRAY[p_limits[1], concord_counter_limit(c.minimum, p_limits[2], p_limits[4]),
+        concord_counter_limit(c.maximum, p_limits[3], p_limits[5])]
+$$;
+
+
+-- Return the event data for the result of concord_counter_limits.
+-- Called by concord_counter_add and concord_counter_change.
+CREATE OR REPLACE FUNCTION concord_counter_limits_note(p_limits bigint[])
+RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT jsonb_strip_nulls(jsonb_build_object(
+        'minimum', nullif(p_limits[2], -9007199254740991),
+        'maximum', nullif(p_limits[3], 9007199254740991)))
+$$;
+
+
+-- Return one bound after a write. The rule is `BoundRequest.to_save`.
+-- Called by concord_counter_save_bounds.
+CREATE OR REPLACE FUNCTION concord_counter_bound_to_save(
+    p_saved bigint, p_bound bigint, p_use bigint, p_is_applied boolean
+) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE
+        WHEN p_use = 1 AND p_is_applied THEN p_bound
+        WHEN p_use > 0 THEN coalesce(p_saved, p_bound)
+        ELSE p_saved END
+$$;
+
+
+-- Save the bounds that a write leaves in a locked row, and return the row.
+-- Called by the functions that change a counter, and by those of holds.
+CREATE OR REPLACE FUNCTION concord_counter_save_bounds(
+    INOUT c concord_counter, p_limits bigint[], p_is_applied boolean
+) LANGUAGE plpgsql AS $$
+DECLARE
+    low bigint := concord_counter_bound_to_save(
+        c.minimum, nullif(p_limits[2], -9007199254740991), p_limits[4], p_is_applied);
+    high bigint := concord_counter_bound_to_save(
+        c.maximum, nullif(p_limits[3], 9007199254740991), p_limits[5], p_is_applied);
+BEGIN
+    IF low IS DISTINCT FROM c.minimum OR high IS DISTINCT FROM c.maximum THEN
+        UPDATE concord_counter r SET minimum = low, maximum = high
+            WHERE r.name = c.name AND r.shard = c.shard;
+        c.minimum := low;
+        c.maximum := high;
+    END IF;
+END $$;
+
+
+-- Return a counter's saved minimum and maximum as a JSON array, for the error of a refused write.
+-- The function is volatile, so that it sees the row that the same statement has waited for.
+-- Called by StoredCounter.change(), StoredCounter.change_many() and CounterHolds.hold().
+CREATE OR REPLACE FUNCTION concord_counter_bounds(p_name text) RETURNS text LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+BEGIN
+    RETURN (SELECT json_build_array(r.minimum, r.maximum)::text FROM concord_counter r
+        WHERE r.name = p_name AND r.shard = 0);
 END $$;
 
 
@@ -518,6 +624,7 @@ END $$;
 
 -- Lock and return a shard that no other transaction is using. Waits only while the counter is being
 -- set. A transaction keeps its first shard, so the rows grow only with the concurrent transactions.
+-- For a counter with saved bounds, waits for shard 0 instead, because only one writer can check them.
 -- Called by the functions that add to a sharded counter.
 CREATE OR REPLACE FUNCTION concord_counter_open_free(
     p_name text, p_preferred integer, p_initial bigint
@@ -530,11 +637,14 @@ DECLARE
     attempt integer := 0;
     ignored text;
 BEGIN
+    PERFORM FROM concord_counter r
+        WHERE r.name = p_name AND r.shard = 0 AND num_nonnulls(r.minimum, r.maximum) > 0;
+    IF FOUND THEN RETURN concord_counter_open(p_name, 0, p_initial); END IF;
     SELECT * INTO c FROM concord_counter r
         WHERE r.name = p_name AND r.shard = candidate FOR NO KEY UPDATE SKIP LOCKED;
     WHILE c IS NULL LOOP
         c := concord_counter_create_shard(p_name, candidate, p_initial);
-        EXIT WHEN c IS NOT NULL;
+        EXIT WHEN c.name IS NOT NULL;
         SELECT * INTO c FROM concord_counter r
             WHERE r.name = p_name LIMIT 1 FOR NO KEY UPDATE SKIP LOCKED;
         EXIT WHEN FOUND;
@@ -615,6 +725,9 @@ CREATE OR REPLACE FUNCTION concord_counter_emit(
     INOUT c concord_counter, p_before bigint, p_node text, p_kind text, p_call text, p_note jsonb
 ) LANGUAGE plpgsql AS $$
 BEGIN
+    IF c.minimum IS NOT NULL OR c.maximum IS NOT NULL THEN
+        p_note := p_note || jsonb_build_object('bounds', ARRAY[c.minimum, c.maximum]);
+    END IF;
     -- An event with this version exists only if the row was deleted outside Concord.
     INSERT INTO concord_event_row (kind, object, name, version, at, node, actor, data)
     VALUES (p_kind, 'counter',

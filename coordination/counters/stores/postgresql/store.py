@@ -30,6 +30,7 @@ from coordination.connections.django_db.row_waits import Subject
 from coordination.connections.postgresql.joined_call import JoinedCall
 from coordination.connections.postgresql.pool import CONNECT_MS, DEADLINE_MS, PostgreSQLPool
 from coordination.connections.statements import Params
+from coordination.counters.core.bounds import encode_bounds, enforced_bounds
 from coordination.counters.core.events import (
     counter_key,
     event_note,
@@ -38,6 +39,7 @@ from coordination.counters.core.events import (
 from coordination.counters.core.types import (
     EVENT_KINDS,
     RETRY_TTL_MS,
+    Bounds,
     ChangeResult,
     ChangeStatus,
     CounterChange,
@@ -79,13 +81,15 @@ FROM concord_recent_counter_events(ARRAY(
 ORDER BY at DESC, version DESC LIMIT %s
 """
 ADD = """
-SELECT * FROM concord_counter_add(
+SELECT *, CASE ending WHEN 'exceeded' THEN concord_counter_bounds(%(name)s) END
+FROM concord_counter_add(
     p_node => %(node)s, p_name => %(name)s, p_limits => %(limits)s, p_wait_ms => %(wait_ms)s,
     p_kind => %(kind)s, p_number => %(number)s, p_call => %(op_id)s, p_said => %(signature)s,
     p_kept_ms => %(result_ttl_ms)s, p_note => %(note)s)
 """
 CHANGE = """
-SELECT * FROM concord_counter_change(
+SELECT *, CASE ending WHEN 'exceeded' THEN concord_counter_bounds(%(name)s) END
+FROM concord_counter_change(
     p_node => %(node)s, p_name => %(name)s, p_shards => %(shards)s, p_limits => %(limits)s,
     p_wait_ms => %(wait_ms)s, p_shard => %(shard)s, p_verb => %(operation)s,
     p_kind => %(kind)s, p_number => %(number)s, p_expected => %(expected)s,
@@ -93,12 +97,13 @@ SELECT * FROM concord_counter_change(
     p_note => %(note)s)
 """
 CHANGE_MANY = """
-SELECT * FROM concord_counter_change_many(
+SELECT *, CASE o_ending WHEN 'exceeded' THEN concord_counter_bounds(%(name)s) END
+FROM concord_counter_change_many(
     p_node => %(node)s, p_name => %(name)s, p_shards => %(shards)s, p_limits => %(limits)s,
     p_wait_ms => %(wait_ms)s, p_changes => %(changes)s)
 """
 DELETE = """
-SELECT * FROM concord_counter_delete(
+SELECT *, NULL FROM concord_counter_delete(
     p_node => %(node)s, p_name => %(name)s, p_shards => %(shards)s, p_limits => %(limits)s,
     p_wait_ms => %(wait_ms)s, p_kind => %(kind)s, p_expected => %(expected)s,
     p_call => %(op_id)s, p_said => %(signature)s, p_kept_ms => %(result_ttl_ms)s,
@@ -252,10 +257,13 @@ class PostgresCounter:
         return zlib.crc32(shard_key.encode()) % self._rules.shards
 
     def _parse_result(self, row: tuple[Any, ...]) -> ChangeResult:
-        status, value, version, signature = row
+        status, value, version, signature, saved = row
         if status == SHARDED:
             raise sharded_error(self._rules.name, store=self._store.alias)
-        return ChangeResult(ChangeStatus(status), value, version, signature)
+        result = ChangeResult(ChangeStatus(status), value, version, signature)
+        if result.status is ChangeStatus.EXCEEDED:
+            return result._replace(bounds=enforced_bounds(self._rules, parse_bounds(saved)))
+        return result
 
     def _maybe_clean_up(self, changes: int) -> None:
         using = self._store.using
@@ -270,7 +278,13 @@ class PostgresCounter:
 
 def encode_limits(rules: CounterRules) -> str:
     """Return the argument `p_limits` of the SQL functions."""
-    return f"{{{rules.initial},{rules.lowest},{rules.highest}}}"
+    numbers = ",".join(map(str, (rules.initial, *encode_bounds(rules))))
+    return f"{{{numbers}}}"
+
+
+def parse_bounds(saved: str | None) -> Bounds:
+    """Parse the result of the SQL function `concord_counter_bounds`."""
+    return Bounds(*json.loads(saved or "[]"))
 
 
 def sharded_error(name: str, *, store: str) -> InvalidArgument:

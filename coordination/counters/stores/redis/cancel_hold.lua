@@ -3,9 +3,9 @@
 --     ARGV[4] ttl   how long to reject late holds, in milliseconds
 --     Returns 'cancelled' or 'applied'
 --#include hold_totals.lua
-local amount = redis.call('HGET', KEYS[5], ARGV[3])
+local amount = redis.call('HGET', KEYS[6], ARGV[3])
 if amount then
-    redis.call('HDEL', KEYS[5], ARGV[3])
+    redis.call('HDEL', KEYS[6], ARGV[3])
     update_totals(tonumber(amount), -1)
 elseif redis.call('GET', KEYS[2]) == 'applied' then
     return 'applied'

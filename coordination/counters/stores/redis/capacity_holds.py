@@ -10,12 +10,15 @@ from coordination import conf
 from coordination.connections.redis.hash_scan import scan_hashes
 from coordination.connections.redis.server_clock import deadline_us, expire_key
 from coordination.connections.redis.store import Script
+from coordination.counters.core.bounds import enforced_bounds
 from coordination.counters.core.capacity_holds import bound_exceeded_error
 from coordination.counters.core.events import event_note, json_prefix
-from coordination.counters.core.types import CounterReading, CounterRules
+from coordination.counters.core.types import CounterRules
 from coordination.counters.stores.redis.store import (
     LUA,
     RedisCounterStore,
+    encode_rules,
+    parse_bounds,
     shard_of,
     shard_prefix,
 )
@@ -41,18 +44,18 @@ class RedisCounterHolds:
         self._counters.durability.verify()
         key = self._keys(rules, branch)[0]
         until_us = deadline_us(self._counters.redis, remaining_ms, of=key)
-        rules_text = f"{rules.initial} {rules.lowest} {rules.highest}"
-        reply = self._run(self._hold, rules, branch, amount, rules_text, until_us)
+        reply = self._run(self._hold, rules, branch, amount, encode_rules(rules), until_us)
         if reply.startswith("exceeded"):
-            _, value, version = reply.split(" ")
-            current = CounterReading(int(value), int(version))
-            raise bound_exceeded_error(rules, amount, current, store=self._counters.alias)
+            _, value, saved = reply.split(" ")
+            bounds = enforced_bounds(rules, parse_bounds(saved))
+            raise bound_exceeded_error(
+                rules.name, amount, value=int(value), bounds=bounds, store=self._counters.alias
+            )
         return HoldState(reply)
 
     def apply(self, rules: CounterRules, amount: int, *, branch: str) -> HoldState:
-        return HoldState(
-            self._run(self._apply, rules, branch, rules.initial, json_prefix(event_note(rules)))
-        )
+        note = json_prefix(event_note(rules))
+        return HoldState(self._run(self._apply, rules, branch, encode_rules(rules), note))
 
     def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
         return HoldState(self._run(self._cancel, rules, branch, conf.current().op_id_ttl_ms))
@@ -89,5 +92,6 @@ class RedisCounterHolds:
             f"{shard}ended:{quote_name(name)} {branch}",
             f"{shard}events",
             f"{shard}held:{name}",
+            f"{shard}bounds:{name}",
             f"{shard}holds:{name}",
         )

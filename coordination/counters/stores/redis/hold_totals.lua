@@ -4,7 +4,8 @@
 --     KEYS[2] outcome  string  'applied' or 'cancelled', once this branch's hold is finished
 --     KEYS[3] events   stream  as in add.lua
 --     KEYS[4] held     string  "negative positive": the sums of the holds by sign; absent if none
---     KEYS[5] holds    hash    branch → amount
+--     KEYS[5] bounds   string  as in bounds.lua
+--     KEYS[6] holds    hash    branch → amount
 --     ARGV[1] name   ARGV[2] node   ARGV[3] branch
 --
 -- Every change leaves capacity for both sums, so no bound is crossed whichever transactions commit,

@@ -5,6 +5,7 @@ with `shards` is still one key. Independently of that option, the store spreads 
 over 16 groups of keys, also called shards. The keys of each group share a Redis Cluster hash slot.
 """
 
+import json
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -14,10 +15,12 @@ from coordination import conf
 from coordination.connections.redis.durability import UNCHECKED, StoreDurability
 from coordination.connections.redis.lua import LuaFolder
 from coordination.connections.redis.store import Command, RedisStore, Script
+from coordination.counters.core.bounds import encode_bounds, enforced_bounds
 from coordination.counters.core.events import event_note, json_prefix, parse_packed
 from coordination.counters.core.types import (
     EVENT_KINDS,
     RETRY_TTL_MS,
+    Bounds,
     ChangeResult,
     ChangeStatus,
     CounterChange,
@@ -28,7 +31,6 @@ from coordination.counters.core.types import (
 )
 from coordination.counters.stores.tombstones import unobserved_age_ms
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
-from coordination.kernel.json_values import INTEGER_MAX
 from coordination.kernel.names import quote_name
 from coordination.runtime import clock
 
@@ -79,9 +81,8 @@ class RedisCounter:
         self._result_prefix = f"{shard}answer:{quote_name(rules.name)} "
         self._events = f"{shard}events"
         self._held = f"{shard}held:{rules.name}"
-        self._rules_text = f"{rules.initial} {rules.lowest} {rules.highest}"
-        plain = (rules.initial, rules.lowest, rules.highest) == (0, -INTEGER_MAX, INTEGER_MAX)
-        self._add_rules_text = "" if plain else self._rules_text
+        self._bounds = f"{shard}bounds:{rules.name}"
+        self._rules_text = encode_rules(rules)
         self._note = json_prefix(event_note(rules))
         self._op_id_ttl_ms = conf.current().op_id_ttl_ms
 
@@ -168,11 +169,17 @@ class RedisCounter:
             result_ttl = RETRY_MARKER
         else:
             result_ttl = ""
-        keys = (self._value, self._result_prefix + change.id, self._events, self._held)
+        keys = (
+            self._value,
+            self._result_prefix + change.id,
+            self._events,
+            self._held,
+            self._bounds,
+        )
         common = (self._rules.name, self._store.node, change.id, result_ttl)
         if change.operation is CounterOperation.ADD:
             note = json_prefix(event_note(self._rules, change)) if change.actor else self._note
-            return keys, (*common, change.number, self._add_rules_text, note)
+            return keys, (*common, change.number, self._rules_text, note)
         expected = "" if change.expected is None else change.expected
         own = (
             EVENT_KINDS[change.operation],
@@ -203,7 +210,7 @@ class RedisCounter:
             raise unknown from later
 
     def _parse_result(self, reply: bytes) -> ChangeResult:
-        status, value, version, signature = reply.split(b" ", 3)
+        status, value, version, signature, *saved = reply.split(b" ")
         if status == UNKNOWN:
             raise OutcomeUnknown(
                 f"Store {self._store.alias!r}: it is unknown whether counter {self._rules.name!r} "
@@ -212,7 +219,11 @@ class RedisCounter:
                 name=self._rules.name,
                 store=self._store.alias,
             )
-        return ChangeResult(_STATUSES[status], int(value), int(version), signature.decode())
+        result = ChangeResult(_STATUSES[status], int(value), int(version), signature.decode())
+        if result.status is ChangeStatus.EXCEEDED:
+            bounds = enforced_bounds(self._rules, parse_bounds(saved[0].decode()))
+            return result._replace(bounds=bounds)
+        return result
 
     def _result_or_error(self, reply: Any) -> ChangeResult | CoordinationError:
         if isinstance(reply, CoordinationError):
@@ -221,6 +232,18 @@ class RedisCounter:
             return self._parse_result(reply)
         except OutcomeUnknown as unknown:
             return unknown
+
+
+def encode_rules(rules: CounterRules) -> str:
+    """Return the text RULES of bounds.lua."""
+    if rules == CounterRules(rules.name, shards=rules.shards):
+        return ""
+    return " ".join(map(str, (rules.initial, *encode_bounds(rules))))
+
+
+def parse_bounds(saved: str) -> Bounds:
+    """Parse the saved bounds in a script's reply."""
+    return Bounds(*json.loads(f"[{saved}]"))
 
 
 def shard_of(name: str) -> int:

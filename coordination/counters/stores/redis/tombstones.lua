@@ -1,7 +1,8 @@
 -- Shared by the scripts that list and remove the tombstones of deleted counters.
 --
 --     TOMBSTONES  sorted set  counter name → the time of its last deletion, in microseconds
-local VALUE_PREFIX = string.match(TOMBSTONES, '^.-}:') .. 'value:'
+local SHARD_PREFIX = string.match(TOMBSTONES, '^.-}:')
+local VALUE_PREFIX = SHARD_PREFIX .. 'value:'
 
 -- Returns nil if the counter was created again. Unlike GET, MGET accepts a key of the wrong type.
 local function tombstone_version(name)
@@ -27,5 +28,7 @@ local function remove_tombstone(name, listed_version)
     local stored_version = tombstone_version(name)
     if stored_version and stored_version ~= listed_version then return 0 end
     redis.call('ZREM', TOMBSTONES, name)
-    return stored_version and redis.call('DEL', VALUE_PREFIX .. name) or 0
+    if not stored_version then return 0 end
+    redis.call('DEL', VALUE_PREFIX .. name, SHARD_PREFIX .. 'bounds:' .. name)
+    return 1
 end

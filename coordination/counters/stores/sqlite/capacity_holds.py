@@ -8,10 +8,12 @@ SQLite transaction as each operation here.
 import json
 from collections.abc import Callable
 
+from coordination.counters.core.bounds import enforced_bounds
 from coordination.counters.core.capacity_holds import bound_exceeded_error
-from coordination.counters.core.events import event_note
+from coordination.counters.core.events import bounds_note, event_note
 from coordination.counters.core.types import (
     EVENT_KINDS,
+    NO_BOUNDS,
     CounterOperation,
     CounterRules,
 )
@@ -19,8 +21,10 @@ from coordination.counters.stores.sqlite.store import (
     INSERT_EVENT,
     WRITE,
     SqliteCounterStore,
+    read_bounds,
     read_hold_totals,
     read_stored,
+    save_bounds,
     visible_reading,
 )
 from coordination.kernel.capacity_holds import ActiveHold, HoldState
@@ -46,9 +50,14 @@ class SqliteCounterHolds:
                 return HoldState.HELD
             if remaining_ms() <= 0:
                 return HoldState.LATE
-            current = visible_reading(read_stored(raw, rules), rules)
-            if not read_hold_totals(raw, rules.name).allows_adding(rules, current.value, amount):
-                raise bound_exceeded_error(rules, amount, current, store=self._counters.alias)
+            value = visible_reading(read_stored(raw, rules), rules).value
+            saved = read_bounds(raw, rules.name)
+            bounds = enforced_bounds(rules, saved)
+            if not read_hold_totals(raw, rules.name).allows_adding(bounds, value, amount):
+                raise bound_exceeded_error(
+                    rules.name, amount, value=value, bounds=bounds, store=self._counters.alias
+                )
+            save_bounds(raw, rules, saved, is_applied=False)
             raw.execute(INSERT_HOLD, (rules.name, branch, amount, _now_us()))
         return HoldState.HELD
 
@@ -61,6 +70,8 @@ class SqliteCounterHolds:
             before, version = stored
             after = visible_reading(stored, rules).value + held[0][0]
             raw.execute(WRITE, (rules.name, after, version + 1))
+            saved = save_bounds(raw, rules, read_bounds(raw, rules.name), is_applied=True)
+            note = event_note(rules) | bounds_note(checked=NO_BOUNDS, saved=saved)
             event = {
                 "kind": EVENT_KINDS[CounterOperation.ADD],
                 "name": rules.name,
@@ -70,7 +81,7 @@ class SqliteCounterHolds:
                 "call": branch,
                 "before": before,
                 "after": after,
-                "note": json.dumps(event_note(rules)),
+                "note": json.dumps(note),
             }
             raw.execute(INSERT_EVENT, event)
         return HoldState.APPLIED

@@ -30,7 +30,7 @@ DELETE FROM concord_counter_event WHERE position IN (
 LIVE = """
 SELECT DISTINCT c.name
 FROM concord_counter c LEFT JOIN concord_counter_tombstone t USING (name, version)
-WHERE t.name IS NULL
+WHERE t.name IS NULL AND c.version > 0
 """
 
 _Row = tuple[int, str, str, int, int, str, str, int, int, str]

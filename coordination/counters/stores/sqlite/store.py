@@ -18,11 +18,14 @@ from coordination.connections.django_db import stray_writes
 from coordination.connections.django_db.row_waits import Subject
 from coordination.connections.sqlite.django_file import DjangoFile
 from coordination.connections.sqlite.sidecar import DEADLINE_MS
+from coordination.counters.core.bounds import bounds_to_save, enforced_bounds
 from coordination.counters.core.capacity_holds import HoldTotals
-from coordination.counters.core.change_rules import decide, decide_deletion
-from coordination.counters.core.events import event_note, history_entry
+from coordination.counters.core.change_rules import decide, decide_deletion, leaves_no_counter
+from coordination.counters.core.events import bounds_note, event_note, history_entry
 from coordination.counters.core.types import (
     EVENT_KINDS,
+    NO_BOUNDS,
+    Bounds,
     ChangeResult,
     ChangeStatus,
     CounterChange,
@@ -50,8 +53,17 @@ WHERE name = ? AND call = ? AND until_us > ?
 READ = """
 SELECT c.value, c.version, t.name IS NOT NULL
 FROM concord_counter c LEFT JOIN concord_counter_tombstone t USING (name, version)
-WHERE c.name = ? AND c.shard = 0
+WHERE c.name = ? AND c.shard = 0 AND c.version > 0
 """
+READ_BOUNDS = "SELECT minimum, maximum FROM concord_counter WHERE name = ? AND shard = 0"
+# A counter that has only bounds gets a row at version 0.
+WRITE_BOUNDS = """
+INSERT INTO concord_counter (name, shard, value, version, minimum, maximum)
+VALUES (?, 0, ?, 0, ?, ?)
+ON CONFLICT (name, shard) DO UPDATE SET minimum = excluded.minimum, maximum = excluded.maximum
+"""
+DELETE_BOUNDS = "UPDATE concord_counter SET minimum = NULL, maximum = NULL WHERE name = ?"
+DELETE_UNWRITTEN = "DELETE FROM concord_counter WHERE name = ? AND version = 0"
 ANY_HOLD = "SELECT 1 FROM concord_counter_hold WHERE name = ? LIMIT 1"
 HELD = """
 SELECT coalesce(sum(min(amount, 0)), 0), coalesce(sum(max(amount, 0)), 0)
@@ -164,16 +176,26 @@ class SqliteCounter:
 
     def _apply_one(self, raw: sqlite3.Connection, change: CounterChange) -> ChangeResult:
         name, now_us = self._rules.name, _now_us()
+        saved = read_bounds(raw, name)
+        checked = enforced_bounds(self._rules, saved)
         stored = raw.execute(READ_RESULT, (name, change.id, now_us)).fetchone()
         if stored is not None:
             status, value, version, signature = stored
-            return ChangeResult(ChangeStatus(status), value, version, signature)
+            return ChangeResult(ChangeStatus(status), value, version, signature, checked)
         current = read_stored(raw, self._rules)
-        result = self._decide(raw, current, change)
-        if result.status is ChangeStatus.DONE:
+        result = self._decide(raw, current, change, checked)
+        is_applied = result.status is ChangeStatus.DONE
+        if change.operation is not CounterOperation.DELETE:
+            saved = save_bounds(raw, self._rules, saved, is_applied=is_applied)
+        elif leaves_no_counter(result, is_deleted=isinstance(current, TombstoneReading)):
+            checked = saved = NO_BOUNDS
+            raw.execute(DELETE_BOUNDS, (name,))
+            raw.execute(DELETE_UNWRITTEN, (name,))
+        if is_applied:
             raw.execute(WRITE, (name, result.value, result.version))
             if change.operation is CounterOperation.DELETE:
                 raw.execute(WRITE_TOMBSTONE, (name, result.value, result.version, now_us))
+            note = event_note(self._rules, change) | bounds_note(checked=checked, saved=saved)
             event = {
                 "kind": EVENT_KINDS[change.operation],
                 "name": name,
@@ -183,7 +205,7 @@ class SqliteCounter:
                 "call": change.id,
                 "before": current.value,
                 "after": result.value,
-                "note": json.dumps(event_note(self._rules, change)),
+                "note": json.dumps(note),
             }
             raw.execute(INSERT_EVENT, event)
         # A call without an op id is never retried, because its outcome is known when it returns.
@@ -201,12 +223,12 @@ class SqliteCounter:
         return result
 
     def _decide(
-        self, raw: sqlite3.Connection, stored: CounterReading, change: CounterChange
+        self, raw: sqlite3.Connection, stored: CounterReading, change: CounterChange, bounds: Bounds
     ) -> ChangeResult:
         name = self._rules.name
         current = visible_reading(stored, self._rules)
         if change.operation is not CounterOperation.DELETE:
-            return decide(self._rules, current, change, read_hold_totals(raw, name))
+            return decide(bounds, current, change, read_hold_totals(raw, name))
         return decide_deletion(
             current,
             change,
@@ -222,6 +244,21 @@ def read_stored(raw: sqlite3.Connection, rules: CounterRules) -> CounterReading:
         return CounterReading(rules.initial, 0)
     value, version, is_deleted = row
     return TombstoneReading(value, version) if is_deleted else CounterReading(value, version)
+
+
+def read_bounds(raw: sqlite3.Connection, name: str) -> Bounds:
+    """Return the counter's saved bounds."""
+    return Bounds(*raw.execute(READ_BOUNDS, (name,)).fetchone() or ())
+
+
+def save_bounds(
+    raw: sqlite3.Connection, rules: CounterRules, saved: Bounds, *, is_applied: bool
+) -> Bounds:
+    """Save the bounds that a write leaves in place of `saved`, and return them."""
+    bounds = bounds_to_save(rules, saved, is_applied=is_applied)
+    if bounds != saved:
+        raw.execute(WRITE_BOUNDS, (rules.name, rules.initial, *bounds))
+    return bounds
 
 
 def visible_reading(stored: CounterReading, rules: CounterRules) -> CounterReading:

@@ -15,13 +15,14 @@ from urllib.parse import unquote
 from coordination.connections.zookeeper.errors import ReplyLost, ZooKeeperRefused
 from coordination.connections.zookeeper.paths import quote_node_name
 from coordination.connections.zookeeper.requests import GetChildren, Multi
+from coordination.counters.core.bounds import bounds_to_save, enforced_bounds
 from coordination.counters.core.capacity_holds import bound_exceeded_error
 from coordination.counters.core.types import (
+    NO_BOUNDS,
     ChangeResult,
     ChangeStatus,
     CounterChange,
     CounterOperation,
-    CounterReading,
     CounterRules,
 )
 from coordination.counters.stores.zookeeper.node import CounterNode
@@ -67,9 +68,11 @@ class ZooKeeperCounterHolds:
                 return HoldState.HELD
             if remaining_ms() <= 0:
                 return HoldState.LATE
-            if not state.hold_totals.allows_adding(rules, state.value, amount):
-                current = CounterReading(state.value, state.version)
-                raise bound_exceeded_error(rules, amount, current, store=self._counters.alias)
+            bounds = enforced_bounds(rules, state.bounds)
+            if not state.hold_totals.allows_adding(bounds, state.value, amount):
+                raise bound_exceeded_error(
+                    rules.name, amount, value=state.value, bounds=bounds, store=self._counters.alias
+                )
             if len(state.held) >= HOLDS_MAX:
                 raise StoreUnavailable(
                     f"Counter {rules.name!r} already has the maximum of {HOLDS_MAX} holds "
@@ -78,7 +81,9 @@ class ZooKeeperCounterHolds:
                     name=rules.name,
                     store=self._counters.alias,
                 )
-            return replace(state, held={**state.held, branch: amount}), None, HoldState.HELD
+            saved = bounds_to_save(rules, state.bounds, is_applied=False)
+            new = replace(state, held={**state.held, branch: amount}, bounds=saved)
+            return new, None, HoldState.HELD
 
         return self._hold_call(rules, branch, amount).settle(decide)
 
@@ -93,6 +98,7 @@ class ZooKeeperCounterHolds:
                 value=state.value + held,
                 version=state.version + 1,
                 held={**state.held, branch: None},
+                bounds=bounds_to_save(rules, state.bounds, is_applied=True),
             )
             return new, ChangeStatus.DONE, HoldState.APPLIED
 
@@ -191,7 +197,7 @@ class _HoldCall(CounterCall):
     def _settle_once(
         self, decide: Callable[[CounterNodeSnapshot, HoldState | None], HoldDecision]
     ) -> HoldState | None:
-        snapshot = self.read_node()
+        snapshot = self.read_for_write()
         decision = decide(snapshot, self._outcome(snapshot))
         if isinstance(decision, HoldState):
             return decision
@@ -215,7 +221,7 @@ class _HoldCall(CounterCall):
         if new_bucket:
             new = replace(new, bucket=snapshot.state.bucket + 1, since_ms=snapshot.written_ms)
         result = ChangeResult(status or _NOT_ADDED, new.value, new.version, call.signature)
-        (reply,) = self._execute(Multi(self._steps(call, snapshot, new, result)))
+        (reply,) = self._execute(Multi(self._steps(call, snapshot, new, result, NO_BOUNDS)))
         if isinstance(reply, ZooKeeperRefused):
             self._create_missing_parents(reply)
             return False

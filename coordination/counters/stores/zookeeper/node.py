@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, Self
 
 from coordination.counters.core.capacity_holds import HoldTotals, hold_totals
+from coordination.counters.core.types import NO_BOUNDS, Bounds
 
 
 class NodeDeletion(NamedTuple):
@@ -44,6 +45,8 @@ class CounterNode:
     """
     deletion: NodeDeletion | None = None
     """The last deletion. It ends with the next version."""
+    bounds: Bounds = NO_BOUNDS
+    """The saved bounds. They are in a child znode, because 0.9 would misread a new field."""
 
     @classmethod
     def parse(cls, data: bytes, *, initial: int) -> Self:

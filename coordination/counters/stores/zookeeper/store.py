@@ -1,6 +1,7 @@
 """Counters in ZooKeeper, which suits a small number of important counters.
 
     /concord/counters/<name>              the counter; see `CounterNode`
+    /concord/counters/<name>/b            its saved bounds, if it has any
     /concord/counters/<name>/e/<version>  the event of a version; only the latest are retained
     /concord/counters/<name>/o/<n>/<id>   the result of a call with an op id
     /concord/counters/<name>/d-<random>   exists while the counter is deleted; see `NodeDeletion`
@@ -37,10 +38,13 @@ from coordination.connections.zookeeper.requests import (
     with_ancestors,
 )
 from coordination.connections.zookeeper.store import ZooKeeperStore
-from coordination.counters.core.change_rules import decide, decide_deletion
-from coordination.counters.core.events import event_note, history_entry
+from coordination.counters.core.bounds import bounds_to_save, enforced_bounds
+from coordination.counters.core.change_rules import decide, decide_deletion, leaves_no_counter
+from coordination.counters.core.events import bounds_note, event_note, history_entry
 from coordination.counters.core.types import (
     EVENT_KINDS,
+    NO_BOUNDS,
+    Bounds,
     ChangeResult,
     ChangeStatus,
     CounterChange,
@@ -180,6 +184,27 @@ class CounterCall:
     def read_node(self) -> CounterNodeSnapshot:
         """Read the counter's node. A counter that was never written has its initial value."""
         _, reply = self._execute(Sync(self._path), GetData(self._path))
+        return self._snapshot(reply)
+
+    def read_for_write(self) -> CounterNodeSnapshot:
+        """Read the counter's node together with its bounds, in one round trip."""
+        requests = (Sync(self._path), GetData(self._path), GetData(f"{self._path}/b"))
+        previous = None
+        while True:
+            _, node_reply, bounds_reply = self._execute(*requests)
+            snapshot = self._snapshot(node_reply)
+            if isinstance(bounds_reply, ZooKeeperRefused):
+                return snapshot
+            data, stat = bounds_reply
+            # Bounds that are newer than the node were saved between the two reads, unless the node
+            # stays the same: a tool that copies znodes writes the parent first.
+            is_current = snapshot.version is not None and stat.mzxid <= node_reply[1].mzxid
+            if is_current or snapshot == previous:
+                state = replace(snapshot.state, bounds=Bounds(*json.loads(data)))
+                return snapshot._replace(state=state)
+            previous = snapshot
+
+    def _snapshot(self, reply: Any) -> CounterNodeSnapshot:
         if isinstance(reply, ZooKeeperRefused):
             return CounterNodeSnapshot(CounterNode(value=self._rules.initial), None, 0)
         data, stat = reply
@@ -203,13 +228,15 @@ class CounterCall:
 
     def _attempt(self, change: CounterChange) -> ChangeResult | None:
         """Try the change once. Return its result, or None if it must be retried."""
-        snapshot = self.read_node()
+        snapshot = self.read_for_write()
+        state = snapshot.state
+        is_deletion = change.operation is CounterOperation.DELETE
+        checked = NO_BOUNDS if is_deletion else enforced_bounds(self._rules, state.bounds)
         if (applied := self._applied(change, snapshot)) is not None:
             return applied
         if change.op_id and (stored := self._stored_result(change, snapshot)) is not None:
-            return stored
-        state = snapshot.state
-        result, new = self._decide(change, snapshot)
+            return stored._replace(bounds=checked)
+        result, new = self._decide(change, snapshot, checked)
         if result.status is ChangeStatus.HELD or (new == state and not change.op_id):
             return result
         new_bucket = change.op_id and self._bucket_is_expired(snapshot)
@@ -221,7 +248,7 @@ class CounterCall:
         if result.status is ChangeStatus.DONE:
             self._in_doubt[result.version] = result
         try:
-            (reply,) = self._execute(Multi(self._steps(change, snapshot, new, result)))
+            (reply,) = self._execute(Multi(self._steps(change, snapshot, new, result, checked)))
         except StoreUnavailable:
             if first_attempt:
                 self._in_doubt.pop(result.version, None)
@@ -233,23 +260,27 @@ class CounterCall:
             return None
         if new_bucket or result.version % CLEANUP_EVERY == 0:
             self._delete_old_buckets(new.bucket - 1)
-        if change.operation is CounterOperation.DELETE and random() < CLEANUP_SHARE:  # noqa: S311
+        if is_deletion and random() < CLEANUP_SHARE:  # noqa: S311
             self._remove_old_tombstones()
         return result
 
     def _decide(
-        self, change: CounterChange, snapshot: CounterNodeSnapshot
+        self, change: CounterChange, snapshot: CounterNodeSnapshot, checked: Bounds
     ) -> tuple[ChangeResult, CounterNode]:
         """Return the change's result, and the counter's znode after it."""
         state = snapshot.state
         current = CounterReading(state.value, state.version)
         if change.operation is not CounterOperation.DELETE:
-            result = decide(self._rules, current, change, state.hold_totals)
-            return result, replace(state, value=result.value, version=result.version)
+            result = decide(checked, current, change, state.hold_totals)
+            is_applied = result.status is ChangeStatus.DONE
+            bounds = bounds_to_save(self._rules, state.bounds, is_applied=is_applied)
+            return result, replace(state, value=result.value, version=result.version, bounds=bounds)
         has_holds = any(amount is not None for amount in state.held.values())
         result = decide_deletion(
             current, change, is_deleted=bool(state.marker), has_holds=has_holds
         )
+        if leaves_no_counter(result, is_deleted=bool(state.marker)):
+            state = replace(state, bounds=NO_BOUNDS)
         # An unwritten counter has a znode for the results of its op ids, which must not stay.
         has_only_results = not state.version and (change.op_id or snapshot.version is not None)
         if result.status is not ChangeStatus.DONE and not has_only_results:
@@ -265,12 +296,22 @@ class CounterCall:
             steps.append(Create(path=f"{self._path}/{new}"))
         return steps
 
+    def _bounds_steps(self, old: Bounds, new: Bounds) -> list[Step]:
+        if new == old:
+            return []
+        path = f"{self._path}/b"
+        steps: list[Step] = [] if old == NO_BOUNDS else [Delete(path)]
+        if new != NO_BOUNDS:
+            steps.append(Create(path=path, data=json.dumps(new).encode()))
+        return steps
+
     def _steps(
         self,
         change: CounterChange,
         snapshot: CounterNodeSnapshot,
         new: CounterNode,
         result: ChangeResult,
+        checked: Bounds,
     ) -> list[Step]:
         path, fresh = self._path, snapshot.version is None
         steps: list[Step] = [Create(path=path, data=new.packed())]
@@ -282,6 +323,7 @@ class CounterCall:
             if new.bucket != snapshot.state.bucket:
                 steps.append(Create(path=f"{path}/o/{new.bucket}"))
         steps += self._marker_steps(snapshot.state.marker, new.marker)
+        steps += self._bounds_steps(snapshot.state.bounds, new.bounds)
         if result.status is ChangeStatus.DONE:
             event = event_note(self._rules, change) | {
                 "kind": EVENT_KINDS[change.operation],
@@ -290,12 +332,14 @@ class CounterCall:
                 "before": snapshot.state.stored_value,
                 "after": result.value,
             }
+            event |= bounds_note(checked=checked, saved=new.bounds)
             data = json.dumps(event).encode()
             steps.append(Create(path=f"{path}/e/{result.version}", data=data))
             if result.version > EVENTS_KEPT:
                 steps.append(Delete(f"{path}/e/{result.version - EVENTS_KEPT}"))
         if change.op_id:
-            result_json = json.dumps(result).encode()
+            stored = (result.status, result.value, result.version, result.signature)
+            result_json = json.dumps(stored).encode()
             steps.append(
                 Create(path=f"{path}/o/{new.bucket}/{quote_node_name(change.id)}", data=result_json)
             )

@@ -10,6 +10,7 @@ from coordination import counter
 from coordination.counters.core.capacity_holds import hold_totals
 from coordination.counters.core.change_rules import decide
 from coordination.counters.core.types import (
+    Bounds,
     ChangeStatus,
     CounterChange,
     CounterOperation,
@@ -25,6 +26,7 @@ from tests.support.transactions.effects import Added, Effect, effect_of
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 STEPS = 250
+BOUNDS = Bounds(-5, 10)
 
 
 @pytest.fixture(params=["counter-redis", "counter-plain", "counter-sqlite", "counter-zookeeper"])
@@ -42,9 +44,7 @@ class Model:
 
     def hold(self, branch: str, amount: int) -> HoldState | None:
         """Return None if the hold is rejected."""
-        if not hold_totals(self.holds.values()).allows_adding(
-            self.rules, self.stands.value, amount
-        ):
+        if not hold_totals(self.holds.values()).allows_adding(BOUNDS, self.stands.value, amount):
             return None
         self.holds[branch] = amount
         return HoldState.HELD
@@ -59,7 +59,7 @@ class Model:
         return HoldState.CANCELLED
 
     def change(self, change: CounterChange) -> ChangeStatus:
-        answer = decide(self.rules, self.stands, change, hold_totals(self.holds.values()))
+        answer = decide(BOUNDS, self.stands, change, hold_totals(self.holds.values()))
         self.stands = CounterReading(answer.value, answer.version)
         return answer.status
 

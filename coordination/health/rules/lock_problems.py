@@ -1,4 +1,4 @@
-"""Finds and describes deadlocks, and locks whose waiters keep timing out behind one holder."""
+"""Finds and describes deadlocks, and locks whose holder keeps others waiting in vain."""
 
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
@@ -26,6 +26,7 @@ from coordination.health.rules.definitions import (
 from coordination.health.rules.text_parts import name_list, with_detail
 from coordination.health.sql import sql_ago, sql_ms
 from coordination.health.thresholds import AFFECTED_MAX
+from coordination.translatable import Text, join_sentences
 
 TIMEOUTS_MIN: Final = 3
 LASTING_MS: Final = 30_000
@@ -36,22 +37,40 @@ QUIET_MS: Final = 120_000
 A job that times out every ten minutes therefore keeps one incident open.
 """
 QUIET_MS_MAX: Final = 2 * 86_400_000
+LONG_HOLD_MS: Final = 3_600_000
+"""From this age, a hold is a problem if even one caller waits, or has timed out since.
+
+Such a timeout counts for as long again, because the queue is empty between the callers' attempts.
+"""
 LOCKS_MAX: Final = 20
 
-IS_STUCK: Final = f"""count >= {TIMEOUTS_MIN} AND last_ms - first_ms >= {LASTING_MS}
-    AND {sql_ms("statement_timestamp()")} - last_ms
-        < {QUIET_MS} + 2 * (last_ms - first_ms) / greatest(count - 1, 1)"""
+_NOW_MS: Final = sql_ms("statement_timestamp()")
+_KEEP_TIMING_OUT: Final = f"""count >= {TIMEOUTS_MIN} AND last_ms - first_ms >= {LASTING_MS}
+    AND {_NOW_MS} - last_ms < {QUIET_MS} + 2 * (last_ms - first_ms) / greatest(count - 1, 1)"""
+_IS_LONG: Final = f"{_NOW_MS} - held_since_ms >= {LONG_HOLD_MS}"
+_TIMED_OUT_LATE: Final = f"""last_ms - held_since_ms >= {LONG_HOLD_MS}
+    AND {_NOW_MS} - last_ms < {LONG_HOLD_MS} + {QUIET_MS}"""
+IS_STUCK: Final = f"({_KEEP_TIMING_OUT} OR waiting > 0 AND {_IS_LONG} OR {_TIMED_OUT_LATE})"
 """The rule, as an SQL condition, so that merely contended locks cannot crowd out a stuck one."""
+STUCK_COLUMNS: Final = f"""waiting, coalesce(count, 0) AS count, {_IS_LONG} AS is_long,
+    coalesce(first_ms, held_since_ms + {LONG_HOLD_MS}) AS first_ms"""
 
+# A semaphore that grants permits is only busy, so its hold counts from its latest grant.
+_HELD_SINCE: Final = "CASE r.kind WHEN 'lock' THEN since ELSE max(since) OVER () END"
 SQL: Final = f"""
 SELECT r.key, r.name, r.holding, h.* FROM concord_lock_record r, LATERAL (
-    SELECT owner, count, first_ms
-    FROM unnest(ARRAY(SELECT jsonb_array_elements(r.holders))) AS holder,
-        jsonb_to_record(holder) AS x(owner text, until timestamptz, timeouts jsonb),
-        jsonb_to_record(timeouts) AS t(count int, first_ms bigint, last_ms bigint)
-    WHERE x.until > statement_timestamp() AND {IS_STUCK}
-    ORDER BY count DESC LIMIT 1) AS h
-WHERE r.timed_out_at > {sql_ago(QUIET_MS_MAX)} ORDER BY first_ms, key LIMIT {LOCKS_MAX}
+    SELECT owner, {STUCK_COLUMNS} FROM (
+        SELECT x.owner, x.until, t.*, {sql_ms(_HELD_SINCE)} AS held_since_ms
+        FROM unnest(ARRAY(SELECT jsonb_array_elements(r.holders))) AS holder,
+            jsonb_to_record(holder)
+                AS x(owner text, since timestamptz, until timestamptz, timeouts jsonb),
+            jsonb_to_record(timeouts) AS t(count int, first_ms bigint, last_ms bigint)
+    ) AS holders
+    WHERE holders.until > statement_timestamp() AND {IS_STUCK}
+    ORDER BY count DESC, held_since_ms LIMIT 1) AS h
+WHERE r.kind IN ('lock', 'semaphore')
+    AND (r.waiting > 0 OR r.timed_out_at > {sql_ago(QUIET_MS_MAX)})
+ORDER BY first_ms, key LIMIT {LOCKS_MAX}
 """  # noqa: S608 - only constants are interpolated
 
 
@@ -69,6 +88,8 @@ def stuck_unrecorded_lock(row: Mapping[str, Any]) -> RawProblem:
 
 
 def _stuck_lock(row: Mapping[str, Any], **params: Any) -> RawProblem:
+    if row["is_long"]:
+        params |= {"is_long": True, "waiting": row["waiting"]}
     return RawProblem(
         cause=Cause.LOCK_STUCK,
         subject=row["key"],
@@ -87,12 +108,20 @@ def _describe_stuck(key: str, params: Params) -> ProblemDescription:
     title = _("The lock {name} is stuck")
     if kind == "semaphore":
         title = _("The semaphore {name} is stuck")
-    effect = ngettext_lazy(
+    waiters = ngettext_lazy(
         "{count:,} waiter has timed out behind the holder {owner}.",
         "{count:,} waiters have timed out behind the holder {owner}.",
         count,
     )
-    fix = _(
+    if not count:
+        count = params.get("waiting", 1)
+        waiters = ngettext_lazy(
+            "{count:,} caller is waiting behind the holder {owner}.",
+            "{count:,} callers are waiting behind the holder {owner}.",
+            count,
+        )
+    effect: Text = format_lazy(waiters, count=count, owner=owner)
+    fix: Text = _(
         "If the holder hangs, stop its process, or request or force the release on the lock's "
         "page. If its work takes this long, give the callers a longer wait, or let them skip it."
     )
@@ -103,9 +132,10 @@ def _describe_stuck(key: str, params: Params) -> ProblemDescription:
             "a longer wait, or let them skip it."
         )
         link = None
-    return ProblemDescription(
-        format_lazy(title, name=name), format_lazy(effect, count=count, owner=owner), fix, link=link
-    )
+    if params.get("is_long"):
+        effect = join_sentences(effect, _("The hold has lasted over an hour."))
+        fix = join_sentences(fix, _("Processes that only wait to take over should use election()."))
+    return ProblemDescription(format_lazy(title, name=name), effect, fix, link=link)
 
 
 def _find_deadlocks(

@@ -15,7 +15,8 @@ from tests.support.scratch_databases import migrated_template, scratch_database
 from tests.support.setups.launching import TASKS_APPS
 from tests.support.supervisor.projects import UserProject
 
-SAMPLE = "task.hanging task.some_inputs_failing queue.without_consumer lock.stuck commit.in_doubt"
+SAMPLE = """task.hanging task.some_inputs_failing queue.without_consumer lock.stuck
+    lock.held_for_an_hour commit.in_doubt"""
 SOAKED = {
     "tasks": """task.advancing_in_threads task.advancing_in_processes task.all_failing
         task.brief_outage_beside_a_bad_input task.outliving_the_timeout task.skipped

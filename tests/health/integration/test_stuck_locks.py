@@ -1,4 +1,4 @@
-"""A lock whose waiters keep timing out is a problem. Contention and standing by are not."""
+"""A lock that keeps others waiting in vain is a problem. Contention and elections are not."""
 
 import asyncio
 import secrets
@@ -76,8 +76,10 @@ def _times_are_relative_to_now(monkeypatch):
     monkeypatch.setattr(lock_histories, "BEGIN_US", clock.time_ms() * 1000)
 
 
-def held(name, *timeouts_s, mode="exclusive", ttl=20_000, reason=TIMED_OUT):
-    history = History(f"redis lock {name}").granted(-10_000, "hung", 1, ttl=ttl, mode=mode)
+def held(
+    name, *timeouts_s, mode="exclusive", since=-3_000, ttl=20_000, reason=TIMED_OUT, kind="lock"
+):
+    history = History(f"redis {kind} {name}").granted(since, "hung", 1, ttl=ttl, mode=mode)
     for at in timeouts_s:
         history.waiting(at - 1, "waiter").add("gave_up", at, "waiter", reason=reason)
     return history
@@ -88,12 +90,53 @@ def pruned(history):
     return History(history.key, [snapshot])
 
 
+def problems_of(histories):
+    batch = LockBatch({})
+    batch.apply([event for each in histories for event in each.events])
+    database.run("default", *batch.statements())
+    with all_processes_running():
+        return {each.key: each for each in read_health(fresh=True).problems}
+
+
+@pytest.mark.usefixtures("_times_are_relative_to_now")
+def test_hold_of_an_hour_is_a_problem_while_others_wait():
+    long = {"since": -9_000}
+    permits = {"kind": "semaphore", "mode": "permit", **long}
+    stuck = [
+        held("patient", **long).waiting(-5, "a").waiting(-4, "b"),
+        held("queue-is-empty", -3_000, **long),
+        held("reader", mode="shared", **long).waiting(-5, "writer"),
+        held("no-permits", **permits).waiting(-5, "a", mode="permit"),
+        pruned(held("pruned", **long).waiting(-5, "a")),
+    ]
+    healthy = [
+        held("unwanted", **long),
+        held("young", since=-3_400).waiting(-3_300, "a"),
+        held("wanted-at-first", -1_000, since=-4_000),
+        held("wanted-long-ago", -4_000, **long),
+        held("expired", ttl=8_999, **long).waiting(-5, "a"),
+        held("passed-on", **long).waiting(-5, "a").released(-1, "hung", 1).granted(-1, "b", 2),
+        held("busy", **permits).granted(-9, "b", 2, mode="permit").waiting(-5, "a", mode="permit"),
+        held("leader", kind="election", **long).waiting(-8_000, "candidate"),
+    ]
+
+    problems = problems_of(stuck + healthy)
+
+    assert problems.keys() == {(Cause.LOCK_STUCK, each.key) for each in stuck}
+    problem = problems[Cause.LOCK_STUCK, "redis lock patient"]
+    assert str(problem.effect) == (
+        "2 callers are waiting behind the holder owner-hung. The hold has lasted over an hour."
+    )
+    assert "stop its process" in str(problem.fix)
+    assert "election()" in str(problem.fix)
+
+
 @pytest.mark.usefixtures("_times_are_relative_to_now")
 def test_only_repeated_recent_timeouts_behind_one_holder_are_a_problem():
     often = -40, -20, -1
     stuck = [
         held("export", *often),
-        held("hourly", -9_000, -5_400, -1_800),
+        held("hourly", -11_000, -7_400, -3_800, since=-12_000),
         held("starved-writers", *often, mode="shared").granted(0, "b", 2, mode="shared"),
         held("no-permits", *often, mode="permit"),
         pruned(held("pruned", *often)),
@@ -103,16 +146,12 @@ def test_only_repeated_recent_timeouts_behind_one_holder_are_a_problem():
         held("burst", -5, -4, -3, -2, -1),
         held("long-ago", -640, -620, -600),
         held("restarted-standbys", *often, reason=""),
-        held("expired", *often, ttl=9_999),
+        held("expired", *often, ttl=2_999),
         held("contended", *often).released(0, "hung", 1).granted(0, "b", 2),
         held("busy-semaphore", *often, mode="permit").granted(0, "b", 2, mode="permit"),
     ]
-    batch = LockBatch({})
-    batch.apply([event for each in stuck + healthy for event in each.events])
-    database.run("default", *batch.statements())
 
-    with all_processes_running():
-        problems = {each.key: each for each in read_health(fresh=True).problems}
+    problems = problems_of(stuck + healthy)
 
     assert problems.keys() == {(Cause.LOCK_STUCK, each.key) for each in stuck}
     problem = problems[Cause.LOCK_STUCK, "redis lock export"]

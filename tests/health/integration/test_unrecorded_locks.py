@@ -35,13 +35,13 @@ def problems():
 def move_back(seconds):
     with connections["bank_a"].cursor() as cursor:
         cursor.execute(f"UPDATE concord_event_row SET at = at - interval '{seconds} s'")
-        cursor.execute(f"UPDATE concord_lock_claim SET since_us = since_us - {seconds} * 1000000")
+        cursor.execute(f"UPDATE concord_lock_claim SET since_us = since_us - {seconds * 1_000_000}")
 
 
-def claim(name, owner):
+def claim(name, owner, kind=ResourceKind.LOCK):
     """Acquire the lock, or leave a waiter in its queue."""
     request = LockRequest(
-        resource=Resource(ResourceKind.LOCK, name),
+        resource=Resource(kind, name),
         id=uuid4().hex,
         mode=LockMode.EXCLUSIVE,
         ttl_ms=600_000,
@@ -88,6 +88,24 @@ def test_only_repeated_timeouts_behind_one_holder_are_a_problem():
     assert str(problem.title) == "The lock export is stuck"
     assert str(problem.effect).startswith("3 waiters have timed out behind the holder")
     assert problems() == {}
+
+
+def test_hold_of_an_hour_is_a_problem_while_others_wait():
+    for name in ("patient", "queue-is-empty", "unwanted"):
+        claim(name, "ann")
+    claim("patient", "bob")
+    for candidate in ("cat", "dan"):
+        claim("leader", candidate, ResourceKind.ELECTION)
+    move_back(3_000)
+    assert problems() == {}
+
+    move_back(700)
+    assert lock("queue-is-empty", using="other").acquire(wait=0.02) is None
+
+    found = problems()
+    assert {key for _cause, key in found} == {"other lock patient", "other lock queue-is-empty"}
+    effect = str(found[Cause.LOCK_STUCK, "other lock patient"].effect)
+    assert effect == "1 caller is waiting behind the holder ann. The hold has lasted over an hour."
 
 
 def test_a_deadlock_with_a_recorded_lock_is_named_once_it_has_lasted():

@@ -212,6 +212,7 @@ LOCK_ROW = {
     "count": 3,
     "owner": "web:1",
     "holding": 1,
+    "is_long": False,
     "first_ms": NOW - 35_000,
 }
 CHECKOUTS = [waiter(pid, table="shop_product") for pid in range(2, 14)]

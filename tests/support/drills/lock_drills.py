@@ -4,9 +4,11 @@ import subprocess
 import sys
 from contextlib import ExitStack, suppress
 
-from coordination import lock
+from django.db import connections
+
+from coordination import election, lock
 from coordination.exceptions import LockTimeout
-from tests.support.drills.watching import WAIT_S, alarm, ends, repeated
+from tests.support.drills.watching import WAIT_S, alarm, ends, in_thread, repeated
 
 NEST = """
 import sys, django
@@ -21,6 +23,30 @@ with lock("ring", using=sys.argv[1]):
     with lock("ring", using=sys.argv[2], wait=600):
         pass
 """
+AGE_HOLDS = """
+UPDATE concord_lock_record
+SET holders = jsonb_set(holders, '{0,since}', to_jsonb(now() - interval '61 min'))
+WHERE name = 'report' AND holding > 0"""
+
+
+def held_for_an_hour():
+    """The holds are made an hour old. No waiter times out, and the election raises no alarm."""
+
+    def age_holds(_number):
+        with connections["default"].cursor() as cursor:
+            cursor.execute(AGE_HOLDS)
+
+    def wait_for(make):
+        with make("report", wait=None):
+            pass
+
+    with ExitStack() as waiters, election("report"), lock("report"):
+        waiters.enter_context(in_thread(lambda: wait_for(lock)))
+        waiters.enter_context(in_thread(lambda: wait_for(election)))
+        with repeated(age_holds):
+            says = ["1 caller is waiting", "over an hour"]
+            alarm("lock_stuck", "database lock report", says=says)
+    ends("lock_stuck", "database lock report")
 
 
 def stuck(using="database"):

@@ -22,6 +22,8 @@ from coordination.fencing_versions_base.displayed_state_field import (
     extend_fieldsets,
     extend_form,
 )
+from coordination.fencing_versions_base.last_login_form import LastLoginFormMixin
+from coordination.fencing_versions_base.user_saves import LAST_LOGIN
 
 DIGEST_FIELD = "concord_shown"
 """The name of the hidden form field that holds a digest of the row's values as displayed.
@@ -30,7 +32,7 @@ The digest shows whether the row changed while the admin page was open.
 """
 
 
-class _FencedFormMixin:
+class _FencedFormMixin(LastLoginFormMixin):
     """Rejects a form submission that would overwrite a change made after the page was opened."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -42,6 +44,7 @@ class _FencedFormMixin:
                 str(form.fields[field.name].prepare_value(field.value_from_object(form.instance)))
                 for field in form.instance._meta.concrete_fields
                 if field.name in form.fields
+                and not (self._shows_last_login and field.name == LAST_LOGIN)
             ]
             form.initial[DIGEST_FIELD] = salted_hmac(
                 __name__, repr(shown), algorithm="sha256"

@@ -13,19 +13,19 @@ from coordination.connections.django_db.atomic_blocks import guarded_save
 from coordination.connections.django_db.deadlines import atomic_with_deadline
 from coordination.connections.thread_pools import run_in_orm_thread
 from coordination.exceptions import ConflictError, InvalidArgument, StaleToken
-from coordination.fencing.client import lost_update_check, token_check
+from coordination.fencing.client import lost_update_check, token_check, user_writes
 from coordination.fencing.client.cascade_deletes import cascading, guard_deletes
 from coordination.fencing.client.stale_write_reports import report_stale_writes
 from coordination.fencing.queryset import FencedManager, FencedQuerySet
-from coordination.fencing.tokens import REMEDY, Fence, Token, Way, validate_token
-from coordination.fencing.versioned import combine_managers
-from coordination.fencing_versions_base import column_snapshots, last_read_state
+from coordination.fencing.tokens import REMEDY, UNFENCED, Fence, Token, Way, validate_token
+from coordination.fencing.versioned import FencedVersionedQuerySet
+from coordination.fencing_versions_base import column_snapshots, last_read_state, user_saves
+from coordination.fencing_versions_base.managers import guard_managers, unguarded_managers
 from coordination.fencing_versions_base.model import GuardedModel
 from coordination.fencing_versions_base.model_introspection import (
     Assignment,
     has_column,
     unfiltered,
-    unguarded_managers,
 )
 
 
@@ -51,16 +51,21 @@ class FencedModel(GuardedModel):
     def save(self, *args: Any, token: Token | None = None, **kwargs: Any) -> None:
         """Save the row. `token` is a grant, its token number, or UNFENCED.
 
-        An UNFENCED save compares nothing and leaves the row's token unchanged.
+        An UNFENCED save compares nothing and leaves the row's token unchanged. A user model needs
+        no token to create a user, or to change only the password or the last login.
 
         Raises StaleToken if a newer token has written, ConflictError if the row was deleted or a
         written column has changed since it was read, LockLost if the grant is already lost, and
         InvalidArgument without a token. Nothing is written in these cases.
         """
+        if token is None and (options := user_writes.tokenless_options(self, kwargs)) is not None:
+            token = UNFENCED
+            kwargs = options
         fence = validate_token(token, what=f"{self._meta.label}.save()")
         using = kwargs.get("using") or router.db_for_write(type(self), instance=self)
         checks_first = isinstance(fence, int) and self._needs_lock()
         with (
+            user_saves.yielding_upgrade(self, using, kwargs.get("update_fields")),
             report_stale_writes(token),
             self._saving_to(using),
             atomic_with_deadline(using)
@@ -259,8 +264,8 @@ class FencedModel(GuardedModel):
 def _guard(sender: type[models.Model], **_: object) -> None:
     if issubclass(sender, FencedModel):
         guard_deletes(sender)
-        if last_read_state.is_versioned(sender):
-            combine_managers(sender)
+        is_versioned = last_read_state.is_versioned(sender)
+        guard_managers(sender, FencedVersionedQuerySet if is_versioned else FencedQuerySet)
 
 
 class_prepared.connect(_guard, dispatch_uid="coordination.fencing")

@@ -24,6 +24,7 @@ from coordination.fencing.client.token_check import FIELD, claim
 from coordination.fencing.tokens import UNFENCED, Token, Way, validate_token
 from coordination.fencing_versions_base.async_writes import awaits_writes
 from coordination.fencing_versions_base.model_introspection import table_of
+from coordination.fencing_versions_base.user_saves import is_user
 
 
 @awaits_writes
@@ -68,8 +69,9 @@ class FencedQuerySet[M: models.Model](models.QuerySet[M]):
     claim.alters_data = aclaim.alters_data = True  # type: ignore[attr-defined]
 
     def create(self, **kwargs: Any) -> M:
-        """Insert a row with the queryset's token."""
-        self._fence("create()")
+        """Insert a row with the queryset's token. A new user needs none."""
+        if not is_user(self.model):
+            self._fence("create()")
         row = self.model(**kwargs)
         self._for_write = True
         row.save(force_insert=True, using=self.db, token=self._token)  # type: ignore[call-arg]
@@ -79,7 +81,8 @@ class FencedQuerySet[M: models.Model](models.QuerySet[M]):
         self, defaults: Mapping[str, Any] | None = None, **kwargs: Any
     ) -> tuple[M, bool]:
         """Get or create a row. `fenced(token)` must be called first, even if the row exists."""
-        self._fence("get_or_create()")
+        if not is_user(self.model):
+            self._fence("get_or_create()")
         self._for_write = True
         with claim_inner_atomic(self.db):
             return super().get_or_create(defaults, **kwargs)

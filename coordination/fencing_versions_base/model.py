@@ -3,16 +3,19 @@
 `FencedModel` and `VersionedModel` both extend it, and use that state to detect write conflicts.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Self
 
 from django.db import connections, models, router
+from django.db.models.signals import class_prepared
 
-from coordination.fencing_versions_base import last_read_state
+from coordination.exceptions import ConflictError
+from coordination.fencing_versions_base import last_read_state, user_saves
 from coordination.fencing_versions_base.async_writes import awaits_writes
-from coordination.fencing_versions_base.model_introspection import row_key, table_of
+from coordination.fencing_versions_base.model_introspection import Assignment, row_key, table_of
+from coordination.kernel.reprs import short_repr
 
 _loaded: ContextVar[list[Any] | None] = ContextVar("concord_refreshed", default=None)
 """Collects the instances that are loaded during `refresh_from_db`."""
@@ -73,6 +76,32 @@ class GuardedModel(models.Model):
             loaded.append(instance)
         return instance
 
+    # `rest`: Django 6 also passes the fields to return.
+    def _do_update(  # type: ignore[override]
+        self,
+        base_qs: Any,
+        using: str,
+        pk_val: Any,
+        values: Sequence[Assignment],
+        update_fields: Any,
+        *rest: Any,
+    ) -> Any:
+        """Write one table's columns, without undoing a user's concurrent login or new password."""
+        table: Any = super()
+        if not user_saves.is_user(type(self)):
+            return table._do_update(base_qs, using, pk_val, values, update_fields, *rest)
+        is_named = user_saves.LAST_LOGIN in (update_fields or ())
+        if not is_named and self._was_read(using) and user_saves.has_unchanged_last_login(self):
+            values = [each for each in values if each[0].name != user_saves.LAST_LOGIN]
+        upgrade = user_saves.hash_upgrade(self, update_fields)
+        if upgrade is None or all(each[0].name != user_saves.PASSWORD for each in values):
+            return table._do_update(base_qs, using, pk_val, values, update_fields, *rest)
+        rows = base_qs.filter(password=upgrade.stored_hash)
+        if not (written := table._do_update(rows, using, pk_val, values, update_fields, *rest)):
+            name = f"{self._meta.label} {short_repr(pk_val)}"
+            raise ConflictError(f"{name} has changed since it was read.", name=name, store=using)
+        return written
+
     def _refreshed(self, fresh: GuardedModel) -> None:
         """Update the column values remembered for conflict detection, after `refresh_from_db`.
 
@@ -127,3 +156,11 @@ class GuardedModel(models.Model):
         except BaseException:
             self._state.db = source
             raise
+
+
+def _prepare_user_model(sender: type[models.Model], **_: object) -> None:
+    if issubclass(sender, GuardedModel):
+        user_saves.watch_password_checks(sender)
+
+
+class_prepared.connect(_prepare_user_model, dispatch_uid=__name__)

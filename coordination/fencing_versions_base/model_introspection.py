@@ -1,8 +1,7 @@
-"""Model helpers: find the table with the token or version column, and check a model's managers."""
+"""Model helpers: find the table with the token or version column."""
 
 from typing import Any
 
-from django.core import checks
 from django.db import models
 
 Assignment = tuple["models.Field[Any, Any]", Any, Any]
@@ -39,37 +38,3 @@ def row_key(row: models.Model, owner: type[models.Model]) -> Any:
     The key is converted to the Python type that the database would return.
     """
     return owner._meta.pk.to_python(getattr(row, owner._meta.pk.attname))
-
-
-def unguarded_managers(
-    model: type[models.Model],
-    queryset: type[models.QuerySet[Any]],
-    *,
-    problem: str,
-    id: str,  # noqa: A002 - as `checks.Error` calls it
-) -> list[checks.CheckMessage]:
-    """Return a system check error for each of the model's managers that does not use `queryset`.
-
-    Such a manager would write without checking the fencing token or version. The base manager is
-    checked too.
-
-    Args:
-        model: the model to check.
-        queryset: the guarded queryset class. Its module has a manager with a matching name.
-        problem: what an unguarded manager does, such as "writes without a token".
-        id: the check's id.
-    """
-    each: list[Any] = [*model._meta.managers, model._base_manager]
-    managers = {manager.name: manager for manager in each}
-    guarded = queryset.__name__
-    return [
-        checks.Error(
-            f"The manager {name!r} of {model._meta.label} {problem}.",
-            hint=f"Make it with {guarded.removesuffix('QuerySet')}Manager or "
-            f"{guarded}.as_manager() of {queryset.__module__}.",
-            obj=model,
-            id=id,
-        )
-        for name, manager in managers.items()
-        if not isinstance(manager.get_queryset(), queryset)
-    ]

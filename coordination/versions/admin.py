@@ -48,8 +48,12 @@ class VersionedAdmin:
     ) -> type[forms.ModelForm]:  # type: ignore[type-arg]
         """Return the admin's form, with the hidden version field."""
         own: Any = super()
+        made: type[forms.ModelForm]  # type: ignore[type-arg]
+        if obj is None:  # A new row has no version, and `UserAdmin` has another form for it.
+            made = own.get_form(request, obj, change=change, **kwargs)
+            return made
         form = kwargs.pop("form", None) or self.form  # type: ignore[attr-defined]
-        made: type[forms.ModelForm] = own.get_form(  # type: ignore[type-arg]
+        made = own.get_form(
             request,
             obj,
             change=change,
@@ -61,7 +65,8 @@ class VersionedAdmin:
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         """Return the admin's fieldsets, with the hidden version field added to the last one."""
         own: Any = super()
-        return extend_fieldsets(own.get_fieldsets(request, obj), VERSION_FIELD)
+        fieldsets = own.get_fieldsets(request, obj)
+        return list(fieldsets) if obj is None else extend_fieldsets(fieldsets, VERSION_FIELD)
 
     def changeform_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         """Handle the change page.

@@ -18,6 +18,7 @@ from coordination.fencing_versions_base.displayed_state_field import (
     conflict_message,
     extend_form,
 )
+from coordination.fencing_versions_base.last_login_form import LastLoginFormMixin
 from coordination.fencing_versions_base.last_read_state import is_versioned
 from coordination.versions.client.version_check import FIELD
 
@@ -27,7 +28,7 @@ SHOWN = VERSION_FIELD
 """An older name of `VERSION_FIELD`."""
 
 
-class VersionedFormMixin:
+class VersionedFormMixin(LastLoginFormMixin):
     """A `ModelForm` mixin that rejects a submission if the row changed after the form was rendered.
 
     List it before `ModelForm`. The error is a non-field error with the code "conflict". The

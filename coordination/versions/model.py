@@ -12,13 +12,13 @@ from django.db.models.signals import class_prepared
 from coordination.connections.django_db.atomic_blocks import guarded_save
 from coordination.connections.django_db.deadlines import atomic_with_deadline
 from coordination.exceptions import ConflictError
-from coordination.fencing_versions_base import column_snapshots, last_read_state
+from coordination.fencing_versions_base import column_snapshots, last_read_state, user_saves
+from coordination.fencing_versions_base.managers import guard_managers, unguarded_managers
 from coordination.fencing_versions_base.model import GuardedModel
 from coordination.fencing_versions_base.model_introspection import (
     Assignment,
     has_column,
     unfiltered,
-    unguarded_managers,
 )
 from coordination.kernel.reprs import short_repr
 from coordination.optional_packages import UnusablePackage
@@ -55,7 +55,11 @@ class VersionedModel(GuardedModel):
         unchanged.
         """
         using = kwargs.get("using") or router.db_for_write(type(self), instance=self)
-        with self._saving_to(using), guarded_save(type(self), using, ConflictError):
+        with (
+            user_saves.yielding_upgrade(self, using, kwargs.get("update_fields")),
+            self._saving_to(using),
+            guarded_save(type(self), using, ConflictError),
+        ):
             super().save(*args, **kwargs)
 
     save.alters_data = True  # type: ignore[attr-defined]
@@ -71,6 +75,8 @@ class VersionedModel(GuardedModel):
         with atomic_with_deadline(using):
             if self.pk is not None:
                 version_check.bump(type(self), using, [self])
+                # Another base's `delete()` may keep the row, and save it as deleted.
+                uncommitted_versions.advance(self, using, version=self.version)
             return super().delete(using=using, keep_parents=keep_parents, **kwargs)
 
     delete.alters_data = True  # type: ignore[attr-defined]
@@ -111,6 +117,8 @@ class VersionedModel(GuardedModel):
             last_read_state.of(instance).snapshot = column_snapshots.take(
                 zip(field_names, values, strict=False)
             )
+        if user_saves.is_user(cls):
+            user_saves.remember_last_login(instance)
         uncommitted_versions.note_loaded(instance)
         return instance
 
@@ -147,6 +155,10 @@ class VersionedModel(GuardedModel):
             del self._raw
         if not updated and has_column(cls, version_check.FIELD):
             uncommitted_versions.note_inserted([self], using)
+        is_named = update_fields is None or user_saves.LAST_LOGIN in update_fields
+        if user_saves.is_user(type(self)) and has_column(cls, user_saves.LAST_LOGIN) and is_named:
+            last_read_state.record_undo(self, using)
+            user_saves.remember_last_login(self)
         return bool(updated)
 
     # `returning`: Django 6 passes the fields to return, and `_update` then returns rows.
@@ -175,6 +187,8 @@ class VersionedModel(GuardedModel):
             return table._do_update(
                 rows, using, pk_val, version_check.overwriting(model, values), *rest
             )
+        if user_saves.writes_only(self, update_fields, [user_saves.LAST_LOGIN]):
+            return table._do_update(rows, using, pk_val, values, *rest)
         if not self._was_read(using) and not forced_update:
             # The instance was built with a primary key. It must not overwrite a row that it never
             # read.
@@ -198,13 +212,16 @@ class VersionedModel(GuardedModel):
         return written
 
 
-def _register_with_rest_framework(sender: type[models.Model], **_: object) -> None:
+def _prepare(sender: type[models.Model], **_: object) -> None:
+    if not issubclass(sender, VersionedModel):
+        return
+    guard_managers(sender, VersionedQuerySet)
     # Not in AppConfig.ready(): a project without versioned models should not pay for the import.
-    if issubclass(sender, VersionedModel) and find_spec("rest_framework") is not None:
+    if find_spec("rest_framework") is not None:
         with suppress(UnusablePackage):  # the project cannot have a serializer either
             from coordination.versions import rest
 
             rest.register()
 
 
-class_prepared.connect(_register_with_rest_framework, dispatch_uid="coordination.versions")
+class_prepared.connect(_prepare, dispatch_uid="coordination.versions")

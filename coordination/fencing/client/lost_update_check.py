@@ -14,7 +14,7 @@ from django.db.models import F, QuerySet
 
 from coordination.exceptions import ConflictError
 from coordination.fencing.client.token_check import FIELD, stale_token_error
-from coordination.fencing_versions_base import column_snapshots, last_read_state
+from coordination.fencing_versions_base import column_snapshots, last_read_state, user_saves
 from coordination.fencing_versions_base.column_snapshots import UNKNOWN, Snapshot
 from coordination.fencing_versions_base.model_introspection import row_key, table_of
 from coordination.kernel.reprs import short_repr
@@ -107,10 +107,14 @@ def _snapshot(row: Any, using: str) -> Snapshot:
 def _compared(row: models.Model, fields: Fields) -> Iterable[models.Field[Any, Any]]:
     """Yield the fields to check for lost updates.
 
-    Skips the primary key, generated and `auto_now` fields, the token and version columns, and
-    fields set to an F() expression on their own column.
+    Skips the primary key, generated and `auto_now` fields, the token and version columns, a
+    user's last login, and fields set to an F() expression on their own column.
     """
-    guards = (FIELD, last_read_state.VERSION) if last_read_state.is_versioned(row) else (FIELD,)
+    guards: tuple[str, ...] = (
+        (FIELD, last_read_state.VERSION) if last_read_state.is_versioned(row) else (FIELD,)
+    )
+    if user_saves.is_user(type(row)):
+        guards += (user_saves.LAST_LOGIN,)
     for field in fields:
         if field.primary_key or field.generated or getattr(field, "auto_now", False):
             continue

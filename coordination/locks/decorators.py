@@ -18,6 +18,7 @@ from coordination.kernel.name_templates import NameTemplate
 from coordination.kernel.names import Name, name_text
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import fold_choice
+from coordination.locks import signal_receivers
 from coordination.locks.api import Lock, lock
 from coordination.locks.client import busy_locks, deferred_results
 from coordination.locks.client.grant import Grant
@@ -28,8 +29,8 @@ from coordination.locks.client.options import (
     validate_options,
 )
 from coordination.locks.core.types import Resource, ResourceKind
+from coordination.runtime import registered_functions
 from coordination.runtime.attempt_context import on_skip
-from coordination.transactions.participants.registry import project_participants
 
 # All functions that one of contextlib's decorators returns share a code object.
 _CONTEXT_MANAGERS: dict[object, deferred_results.Wrapper] = {
@@ -126,8 +127,9 @@ def locked[**P](  # noqa: PLR0913
             the task or message later.
         pass_as: The keyword argument through which the function receives its grant.
 
-    The other options are those of `lock()`. Decorating raises InvalidArgument for bad options. A
-    call raises InvalidName if its arguments make an invalid name, and the errors of `with lock(…)`.
+    The other options are those of `lock()`. Decorating raises InvalidArgument for bad options, and
+    above a decorator that has registered the function, such as `@consumer` or `@receiver`. A call
+    raises InvalidName if its arguments make an invalid name, and the errors of `with lock(…)`.
     """
     template = name_text(name)
     if template is None:  # a bare `@locked` passes the function here
@@ -317,7 +319,7 @@ def _check_lockable(function: Callable[..., Any]) -> str:
     """Check that `@locked` can protect the function, and return the function's name.
 
     Raises InvalidArgument if the function could run without the lock: it is a generator function,
-    or `@locked` is placed above a Celery task decorator or `@participant`. The same is raised for
+    or `@locked` is placed above a decorator that has registered it. The same is raised for
     an object that is not callable.
     """
     if not callable(function):
@@ -325,7 +327,7 @@ def _check_lockable(function: Callable[..., Any]) -> str:
             f"@locked decorates a function, not a {type(function).__name__}. If another decorator "
             "produced that object, put @locked beneath that decorator, next to the function."
         )
-    bodies = {id(each.body) for each in project_participants()}
+    function_name: str = getattr(function, "__name__", type(function).__name__)
     for layer in layers(function, decorators=True):
         if type(layer) is functools.partial:
             break  # a new function for direct calls, not a stack of decorators
@@ -334,12 +336,17 @@ def _check_lockable(function: Callable[..., Any]) -> str:
                 "@locked is above the Celery task decorator, so workers would run the task "
                 "without the lock. Put @locked beneath it, next to the function."
             )
-        if id(layer) in bodies:
+        if decorator := registered_functions.decorator_of(layer):
             raise InvalidArgument(
-                "@locked is above @participant, so transactions would run the function without "
-                "the lock. Put @locked beneath it, next to the function."
+                f"@locked is above {decorator}, so Concord would run {function_name} without the "
+                "lock. Put @locked beneath it, next to the function."
             )
-    function_name: str = getattr(function, "__name__", type(function).__name__)
+        if signal_receivers.is_receiver(layer):
+            raise InvalidArgument(
+                f"@locked is above @receiver, or {function_name} is connected to a signal already, "
+                "so the signal would run it without the lock. Put @locked beneath @receiver, or "
+                "connect only the locked function."
+            )
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise InvalidArgument(
             f"{function_name} is a generator function, so its body would run after the lock is "

@@ -21,6 +21,7 @@ from coordination.queues.client.options import (
     to_declaration_fields,
     without_omitted,
 )
+from coordination.runtime import registered_functions
 
 if TYPE_CHECKING:
     from coordination.queues.client.delivery import Delivery
@@ -110,6 +111,7 @@ def consumer[F: Callable[..., object]](  # noqa: PLR0913
             )
         _declared[new.store, queue] = new
         set_options_in_code(new.store, queue, fields)
+        registered_functions.note(function, "@consumer")
         return function
 
     return declare

@@ -53,6 +53,7 @@ PRIVATE = {
         "celery.worker.state": "active_requests all_total_count reserved_requests revoked",
     },
     "Django": {
+        "django.apps.registry:Apps": "self._pending_operations",
         "django.conf:LazySettings": "_wrapped",
         "django.conf:UserSettingsHolder": "self.default_settings",
         "django.core.cache.backends.db:BaseDatabaseCache": "self._table",

@@ -25,6 +25,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.utils import CursorWrapper, debug_transaction
 from django.db.transaction import Atomic
 from django.db.utils import DatabaseErrorWrapper
+from django.dispatch import Signal
 from django.utils.functional import SimpleLazyObject
 
 from coordination import runtime
@@ -740,6 +741,21 @@ def around_sync_to_async(run: Callable[[Callable[[], Any]], Awaitable[Any]]) -> 
 
 
 # Responses
+
+
+def before_signal_connect(note: Callable[[Signal], None]) -> None:
+    """Pass each signal to `note` when a receiver connects to it, for the life of the process.
+
+    Django has no list of its signals, and `@receiver` leaves no mark on its function.
+    """
+    original = Signal.connect
+
+    @wraps(original)
+    def connect(self: Signal, *args: Any, **kwargs: Any) -> Any:
+        note(self)
+        return original(self, *args, **kwargs)
+
+    Signal.connect = connect  # type: ignore[method-assign]
 
 
 def call_on_close(response: Any, callback: Callable[[], object]) -> None:

@@ -17,7 +17,7 @@ from coordination.kernel.callables import require_sync_function, signature
 from coordination.kernel.names import NAME_BYTES_MAX, validate_identifier
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import fold_choice, unknown_message
-from coordination.runtime import upcalls
+from coordination.runtime import registered_functions, upcalls
 from coordination.transactions.core.choices import BLOCK_PARTICIPANT, Mode
 
 LAST = "last"
@@ -169,6 +169,7 @@ def participant[Body: Callable[..., Any]](
                 retry_on=retry_on,
             )
         )
+        registered_functions.note(body, "@participant")
         return body
 
     return decorate

@@ -8,6 +8,7 @@ Pickled querysets refer to `_new_queryset`, so neither it nor this module may be
 
 import copy
 from functools import cache
+from operator import attrgetter
 from typing import Any
 
 from django.core import checks
@@ -32,14 +33,11 @@ class GuardedOptions(Options):  # type: ignore[type-arg]
     @cached_property
     def managers(self) -> Any:
         """The model's managers, in Django's order."""
-        guards = _guards(self.model)
-        found: dict[str, Any] = {}
-        for base in sorted(_model_bases(self.model), key=guards.__contains__):
-            for manager in sorted(base._meta.local_managers, key=lambda m: m.creation_counter):
-                if manager.name not in found:
-                    # A class that has every guard chose its manager itself: the checks judge it.
-                    found[manager.name] = self._bind(manager, guard=_guards(base) != guards)
-        return ImmutableList(found.values())
+        # A class that has every guard chose its manager itself, and the checks judge that.
+        return ImmutableList(
+            self._bind(manager, guard=_guards(base) != _guards(self.model))
+            for base, manager in self._declared.values()
+        )
 
     @cached_property
     def default_manager(self) -> Any:
@@ -53,11 +51,7 @@ class GuardedOptions(Options):  # type: ignore[type-arg]
     def base_manager(self) -> Any:
         """The manager of related objects, which must not take on another base's filters unasked."""
         manager = Options.base_manager.func(self)  # type: ignore[attr-defined]
-        is_replaced = manager.name == "objects" and any(
-            each.name == "objects"
-            for base in self._other_bases()
-            for each in base._meta.local_managers
-        )
+        is_replaced = manager.name == "objects" and not _guards(self._declared["objects"][0])
         if manager.name != _IMPLICIT and not is_replaced:
             return manager
         if name := self._named_by_other_base("base_manager_name"):
@@ -67,18 +61,25 @@ class GuardedOptions(Options):  # type: ignore[type-arg]
         implicit.auto_created = True
         return self._bind(implicit, guard=True)
 
-    def _other_bases(self) -> list[Any]:
-        return [base for base in _model_bases(self.model) if not _guards(base)]
+    @property
+    def _declared(self) -> dict[str, tuple[type, Any]]:
+        """Each manager by its name, with the class that declares it."""
+        found: dict[str, tuple[type, Any]] = {}
+        for base in sorted(_model_bases(self.model), key=_guards(self.model).__contains__):
+            for manager in sorted(base._meta.local_managers, key=attrgetter("creation_counter")):
+                found.setdefault(manager.name, (base, manager))
+        return found
 
     def _named_by_other_base(self, option: str) -> str | None:
-        names = (getattr(base._meta, option) for base in self._other_bases())
+        others = (base for base in _model_bases(self.model) if not _guards(base))
+        names = (getattr(base._meta, option) for base in others)
         return next(filter(None, names), None)
 
     def _bind(self, manager: Any, *, guard: bool) -> Any:
         bound = copy.copy(manager)
         bound.model = self.model
         if guard:
-            bound.__class__ = _guarded_manager(type(manager), self.guarded_queryset)
+            bound.__class__ = _guarded_manager(manager.__class__, self.guarded_queryset)
         return bound
 
 
@@ -89,6 +90,9 @@ def guard_managers(model: Any, queryset: QuerySetClass) -> None:
         meta.__class__ = GuardedOptions
         meta.guarded_queryset = queryset
         meta._expire_cache()
+        if meta.original_attrs.get("base_manager_name") not in (None, meta.base_manager.name):
+            # Concord's `Meta` set it. In a migration, it could name a manager that is left out.
+            del meta.original_attrs["base_manager_name"]
 
 
 def unguarded_managers(

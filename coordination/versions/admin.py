@@ -45,22 +45,19 @@ class VersionedAdmin:
 
     def get_form(
         self, request: HttpRequest, obj: Model | None = None, change: bool = False, **kwargs: Any
-    ) -> type[forms.ModelForm]:  # type: ignore[type-arg]
+    ) -> Any:
         """Return the admin's form, with the hidden version field."""
         own: Any = super()
-        made: type[forms.ModelForm]  # type: ignore[type-arg]
         if obj is None:  # A new row has no version, and `UserAdmin` has another form for it.
-            made = own.get_form(request, obj, change=change, **kwargs)
-            return made
+            return own.get_form(request, obj, change=change, **kwargs)
         form = kwargs.pop("form", None) or self.form  # type: ignore[attr-defined]
-        made = own.get_form(
+        return own.get_form(
             request,
             obj,
             change=change,
             form=extend_form(form, _AdminFormMixin, VERSION_FIELD),
             **kwargs,
         )
-        return made
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         """Return the admin's fieldsets, with the hidden version field added to the last one."""

@@ -1,10 +1,10 @@
 """A site whose user model has the bases in `sys.argv[1]`. It runs in the current folder."""
 
+import getpass
 import io
 import re
 import sys
 from pathlib import Path
-from unittest import mock
 
 import django
 from asgiref.sync import async_to_sync
@@ -92,8 +92,8 @@ run("makemigrations", "people", check=True)
 run("migrate")
 
 run("createsuperuser", username="root", email="root@example.com", interactive=False)
-with mock.patch("getpass.getpass", return_value="first"):
-    run("changepassword", "root")
+getpass.getpass = lambda prompt="": "first"
+run("changepassword", "root")
 root = Client()
 assert root.post("/admin/login/", {"username": "root", "password": "first"}).status_code == 302
 changed = {"old_password": "first", "new_password1": "second", "new_password2": "second"}

@@ -5,6 +5,8 @@ import pickle
 import pytest
 from django.apps import apps
 from django.db import connections
+from django.db.migrations.state import ModelState, StateApps
+from django.db.models import QuerySet
 
 from coordination import ConflictError, InvalidArgument
 from coordination.models import FencedModel, VersionedModel
@@ -64,6 +66,13 @@ def test_default_manager_is_the_other_bases(model):
 @pytest.mark.parametrize("model", [*SOFT, *NAMED, *USERS])
 def test_no_manager_is_reported(model):
     assert [each for each in model.check() if each.id.startswith("concord")] == []
+
+
+@pytest.mark.parametrize("model", [*SOFT, *NAMED, *USERS])
+def test_model_of_a_migration_has_its_base_manager(model):
+    historical = ModelState.from_model(model).render(StateApps(set(), {}))
+
+    assert type(historical._base_manager.all()) is QuerySet
 
 
 def test_hint_shows_how_to_combine_a_manager_of_the_model_itself():

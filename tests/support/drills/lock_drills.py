@@ -36,13 +36,13 @@ def held_for_an_hour():
         with connections["default"].cursor() as cursor:
             cursor.execute(AGE_HOLDS)
 
-    def wait_for(make):
-        with make("report", wait=None):
+    def wait_for(claim):
+        with claim:
             pass
 
     with ExitStack() as waiters, election("report"), lock("report"):
-        waiters.enter_context(in_thread(lambda: wait_for(lock)))
-        waiters.enter_context(in_thread(lambda: wait_for(election)))
+        waiters.enter_context(in_thread(lambda: wait_for(lock("report", wait=None))))
+        waiters.enter_context(in_thread(lambda: wait_for(election("report"))))
         with repeated(age_holds):
             says = ["1 caller is waiting", "over an hour"]
             alarm("lock_stuck", "database lock report", says=says)

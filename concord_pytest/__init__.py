@@ -69,6 +69,13 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         _mark_transactional(item)
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown() -> None:
+    """Keep a grant that the test has not released from guarding later tests' writes."""
+    if (scopes := sys.modules.get("coordination.connections.django_db.guard_scopes")) is not None:
+        scopes.leave_acquired()
+
+
 def _is_contract(obj: Any) -> bool:
     # `isinstance()` would evaluate a lazy object, such as Django's settings.
     return issubclass(type(obj), type) and bool(vars(obj).get(CONTRACT))

@@ -5,6 +5,13 @@ from concord_pytest import (
     pytest_configure,
     pytest_itemcollected,
     pytest_pycollect_makeitem,
+    pytest_runtest_teardown,
 )
 
-__all__ = ["concord", "pytest_configure", "pytest_itemcollected", "pytest_pycollect_makeitem"]
+__all__ = [
+    "concord",
+    "pytest_configure",
+    "pytest_itemcollected",
+    "pytest_pycollect_makeitem",
+    "pytest_runtest_teardown",
+]

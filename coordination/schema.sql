@@ -193,6 +193,14 @@ CREATE INDEX concord_task_by_outcome ON concord_task (
 
 ALTER TABLE concord_lock SET (fillfactor = 50);
 
+-- The processes that have acquired locks. It is unlogged so that a crash or a failover empties it.
+CREATE UNLOGGED TABLE concord_lock_process (
+    id text,
+    server_start timestamptz,
+    alive_until_us bigint NOT NULL,
+    PRIMARY KEY (id, server_start)
+) WITH (fillfactor = 50);
+
 CREATE INDEX concord_lockrec_unreleased ON concord_lock_record (holding, changed_at)
     WHERE holding > 0 OR last_end = 'expired';
 

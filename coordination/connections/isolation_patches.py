@@ -1,7 +1,7 @@
 """The monkeypatches that keep a project's tests away from its real data.
 
-Every process imports this module, so it imports no library. Only `on_test_environment` is used
-outside a test run, and it changes nothing but Django's test tools.
+Every process imports this module, so it imports no library. Only `on_test_environment` and
+`after_each_test` are used outside a test run, and they change nothing but Django's test tools.
 """
 
 from collections.abc import Callable
@@ -30,6 +30,24 @@ def on_test_environment(callback: Callable[[], None]) -> None:
             module._TestState = NotifyingState()
 
     python_patches.after_import("django.test.utils", patch)
+
+
+def after_each_test(callback: Callable[[], None]) -> None:
+    """Call `callback` after each test of a `SimpleTestCase`, before its databases are reset."""
+
+    def patch(module: Any) -> None:
+        original = module.SimpleTestCase.run
+
+        @wraps(original)
+        def run(*args: Any, **kwargs: Any) -> Any:
+            try:
+                return original(*args, **kwargs)
+            finally:
+                callback()
+
+        module.SimpleTestCase.run = run
+
+    python_patches.after_import("django.test.testcases", patch)
 
 
 def before_database_access(check: Callable[[Any], None]) -> None:

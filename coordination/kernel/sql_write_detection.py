@@ -32,6 +32,9 @@ Such a statement still counts as a write if it embeds one or locks rows, as `WIT
 """
 _HARMLESS = READS | {"lock", "listen", "unlisten", "analyze", "describe", "prepare", "deallocate"}
 _NAMING_A_TABLE = _COMMON_WRITES | {"merge", "replace"}
+_CHANGING_ROWS = _NAMING_A_TABLE | {"with", "copy"}
+_TRANSACTION_CONTROL = frozenset({"begin", "start", "commit", "end", "rollback", "abort"})
+_DJANGO_WRITE = re.compile(r'(?:INSERT INTO|UPDATE|DELETE FROM) "(?P<table>\w+)" ')
 _UPDATE_WITHOUT_TABLE = re.compile(r"\b(?:FOR|KEY|DO|THEN)\s+UPDATE\b", re.IGNORECASE)
 _CHANGE = re.compile(
     r"""
@@ -84,6 +87,24 @@ def changed_tables(text: str, vendor: str = sql_lexer.POSTGRESQL) -> set[str]:
         if not is_complete:
             tables.add("")
     return tables
+
+
+def tables_with_changed_rows(text: str, vendor: str) -> set[str]:
+    """Like `changed_tables`, but only for INSERT, UPDATE, DELETE, MERGE, REPLACE and COPY."""
+    if ";" not in text:  # Django's own statements need no scan, and may be long
+        if text.startswith("SELECT"):
+            return set()
+        if (change := _DJANGO_WRITE.match(text)) is not None:
+            return {change["table"].lower()}
+    statements = sql_lexer.split(text, vendor).code.split(";")
+    writing = [each for each in statements if _first_keyword(each) in _CHANGING_ROWS]
+    return changed_tables(";".join(writing), vendor)
+
+
+def controls_transaction(text: str, vendor: str) -> bool:
+    """Return whether one of several statements begins or ends a transaction."""
+    statements = sql_lexer.split(text, vendor).code.split(";") if ";" in text else ()
+    return any(_first_keyword(statement) in _TRANSACTION_CONTROL for statement in statements)
 
 
 def may_wait_for_lock(text: str) -> bool:

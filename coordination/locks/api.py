@@ -67,7 +67,8 @@ class LockFunction:
             wait: Seconds to wait for a busy lock. None waits forever and 0 does not wait.
                 Defaults to LOCKS["WAIT"].
             shared: Hold the lock together with other shared holders, like a read lock.
-            renew: Renew the lease in the background while the lock is held.
+            renew: Renew the lease in the background while the lock is held. A lease that is not
+                renewed lasts for `ttl`, even if the process ends.
             max_hold: Seconds after which renewal stops. None renews forever. Defaults to
                 LOCKS["MAX_HOLD"].
             using: The alias of the store. By default, ROUTES decides.
@@ -75,7 +76,7 @@ class LockFunction:
             metadata: JSON data to display next to the owner.
             reentrant: Let the thread, greenlet or asyncio task that holds the lock acquire it
                 again. It keeps one token, and the last release frees the lock.
-            guard_commits: Roll back a transaction that ran under the lock's `with` statement, with
+            guard_commits: Roll back a transaction or a single write under the lock, with
                 CommitRefused, if the lock is lost before the commit.
 
         Raises InvalidName, InvalidArgument or NotSupportedByStore.
@@ -108,7 +109,7 @@ class LockFunction:
     ) -> list[int]:
         """Take the lock away from its holders and return their fencing tokens.
 
-        The former holders may keep working. A transaction under their `with` statement rolls back:
+        The former holders may keep working. Their database writes under the lock roll back:
         always at READ COMMITTED in the lock's own PostgreSQL database, and elsewhere after their
         next renewal. Only fencing rejects their other writes.
 

@@ -143,7 +143,7 @@ def election(
 
     Args:
         name: As for `lock()`. A lock with the same name is unrelated.
-        ttl: Seconds after which a dead leader is replaced. Defaults to LOCKS["TTL"].
+        ttl: Seconds after which a frozen leader is replaced. Defaults to LOCKS["TTL"].
 
     The other options are those of `lock()`. Raises InvalidName, InvalidArgument or
     NotSupportedByStore.

@@ -1,6 +1,6 @@
 """The `multilock()` function: acquires several locks in name order, which prevents deadlocks."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from types import MappingProxyType
@@ -17,6 +17,7 @@ from coordination.exceptions import (
 )
 from coordination.kernel.names import Name
 from coordination.locks.api import Lock
+from coordination.locks.client.explicit_calls import agive_up, aguard_acquired, guard_acquired
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.locks.client.options import (
@@ -51,9 +52,7 @@ class MultiGrant:
 
     @property
     def lost(self) -> str | None:
-        """The reason why one of the locks was lost, or None. Reading this does not contact the
-        store.
-        """
+        """The reason why one of the locks was lost, or None. See `Grant.lost`."""
         return next((grant.lost for grant in self.grants if grant.lost is not None), None)
 
     def ensure_held(self) -> None:
@@ -67,14 +66,24 @@ class MultiGrant:
             grant.renew()
 
     def release(self) -> None:
-        """Release all locks in reverse order. Tries every lock, then raises the first error, if
-        any.
-        """
+        """Call each `Grant.release()` in reverse order, and then raise the first error, if any."""
         require_no_event_loop("release", "arelease")
+        self._release_each(self._unreleased(), Grant.release)
+
+    async def arelease(self) -> None:
+        """Async version of `release()`. A cancellation does not stop it."""
+        if grants := await agive_up(self._unreleased()):
+            release = partial(self._release_each, grants, _release_in_store)
+            store = grants[0].lock_store
+            await lock_threads.run(release, store=store, calls=len(grants), is_cleanup=True)
+
+    def _unreleased(self) -> Sequence[Grant]:
         # A retry skips the locks that the earlier call released.
-        grants = [grant for grant in self.grants if not grant.released] or self.grants
+        return [grant for grant in self.grants if not grant.released] or self.grants
+
+    def _release_each(self, grants: Sequence[Grant], release: Callable[[Grant], None]) -> None:
         try:
-            release_each(grants, Grant.release)
+            release_each(grants, release)
         except StoreUnavailable as error:
             if not any(grant.released for grant in grants):
                 raise
@@ -83,13 +92,8 @@ class MultiGrant:
                 store=error.store,
             ) from error
         except BaseException as error:
-            clean_up_if_interrupted(error, partial(release_each, grants, Grant.release))
+            clean_up_if_interrupted(error, partial(release_each, grants, release))
             raise
-
-    async def arelease(self) -> None:
-        """Async version of `release()`. A cancellation does not stop it."""
-        store, calls = self.grants[0].lock_store, len(self.grants)
-        await lock_threads.run(self.release, store=store, calls=calls, is_cleanup=True)
 
     def __repr__(self) -> str:
         return f"<MultiGrant {', '.join(grant.name for grant in self.grants)}>"
@@ -117,7 +121,15 @@ class MultiLock(WithStatements[MultiGrant]):
         """Acquire all locks, or return None if one is still busy after `wait` seconds in total."""
         if unknown:
             reject_unknown_options("acquire", unknown, ("wait",))
-        return self._acquire(wait_seconds(wait, default=self._wait_s))
+        held = self._acquire(wait_seconds(wait, default=self._wait_s))
+        try:
+            if held is not None:
+                guard_acquired(held.grants, is_enforced=self._guard_commits)
+        except BaseException as error:
+            if held is not None:
+                clean_up_if_interrupted(error, held.release)
+            raise
+        return held
 
     def _acquire(self, wait_s: float | None, *, is_block: bool = False) -> MultiGrant | None:
         until = _deadline(wait_s)
@@ -138,7 +150,10 @@ class MultiLock(WithStatements[MultiGrant]):
         """Async version of `acquire()`."""
         if unknown:
             reject_unknown_options("acquire", unknown, ("wait",))
-        return await self._aacquire(wait_seconds(wait, default=self._wait_s))
+        held = await self._aacquire(wait_seconds(wait, default=self._wait_s))
+        if held is not None:
+            await aguard_acquired(held.grants, is_enforced=self._guard_commits)
+        return held
 
     async def _aacquire(self, wait_s: float | None, *, is_block: bool = False) -> MultiGrant | None:
         until = _deadline(wait_s)
@@ -230,6 +245,10 @@ class MultiLock(WithStatements[MultiGrant]):
         return LockTimeout(
             f"One of the locks {names} was still busy after {self._wait_s or 0:g} s."
         )
+
+
+def _release_in_store(grant: Grant) -> None:
+    grant.release_in_store()
 
 
 def _not_held_error() -> NotOwner:

@@ -8,6 +8,7 @@ from typing import Any
 from celery.signals import task_postrun, task_prerun
 
 from coordination.celery_support import celery_hooks  # noqa: F401
+from coordination.connections.django_db import guard_scopes
 from coordination.runtime.attempt_identity import AttemptIdentity, enter_attempt, exit_attempt
 from coordination.workers import celery_heartbeat, celery_worker, connection_reuse  # noqa: F401
 
@@ -18,8 +19,10 @@ def _on_task_start(task_id: str, task: Any, **_: Any) -> None:
         run=f"task:{task_id}", function=task.run, celery_task=task, celery_request=task.request
     )
     enter_attempt(attempt)
+    guard_scopes.begin_work()
 
 
 @task_postrun.connect(dispatch_uid=__name__)
 def _on_task_end(**_: Any) -> None:
+    guard_scopes.end_work()
     exit_attempt()

@@ -57,6 +57,12 @@ def scratch_database(url, name, template="template1"):
             drop_database(admin, url, name)
 
 
+def migrate(entry):
+    """Create Concord's tables in the database of this entry of DATABASES."""
+    command = [sys.executable, "-c", _MIGRATE]
+    subprocess.run(command, input=json.dumps(entry), text=True, cwd=_ROOT, check=True)
+
+
 @cache
 def migrated_template():
     """Return the name of a template with all of Concord's tables, on the server at DATABASE_URL.
@@ -66,8 +72,7 @@ def migrated_template():
     url = os.environ["DATABASE_URL"]
     name = f"template_{uuid4().hex[:12]}"
     with scratch_database(url, f"{name}_draft") as draft:
-        migrate = [sys.executable, "-c", _MIGRATE]
-        subprocess.run(migrate, input=json.dumps(draft), text=True, cwd=_ROOT, check=True)
+        migrate(draft)
         with psycopg.connect(url, autocommit=True) as admin:
             admin.execute(f"ALTER DATABASE {draft['NAME']} RENAME TO {name}")
     return name

@@ -1,9 +1,12 @@
 """Brings together the locks and the transactions around a piece of code.
 
-A lock's `with` statement is a *scope* in the context of its code, and so also in the threads and
-asyncio tasks that copy that context. Its guards attach to each transaction that begins in the
-scope, and to those that are open when it begins or ends. A generator takes its scopes along to
-whichever context resumes it.
+A lock's `with` statement, or the code from `acquire()` to `release()`, is a *scope* in the context
+of its code, and so also in the threads and asyncio tasks that copy that context. Its guards attach
+to each transaction that begins in the scope, and to those that are open when it begins or ends. A
+generator takes the scopes of its `with` statements along to whichever context resumes it.
+
+A worker's thread keeps its context, so a scope of `acquire()` also ends with its request or task.
+Otherwise one forgotten grant would refuse the writes of all later ones.
 
 Async code cannot see the transaction of its synchronous caller, which belongs to another thread.
 The context therefore has a note of each open transaction too.
@@ -13,22 +16,29 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Any, Protocol
 
+from django.core.signals import request_finished, request_started
 from django.db import connections
 
+from coordination.connections import isolation_patches
 from coordination.connections.django_db import atomic_blocks, patches, transaction_events
 from coordination.runtime import anchors
 from coordination.runtime.anchors import Anchor
 
 
 class Scope(Protocol):
-    """One `with` statement of a lock."""
+    """The code that runs under one acquisition of a lock."""
 
+    acquired: Hashable
+    """For `acquire()`, a value that is equal for the same lock. None for a `with` statement."""
+    is_enforced: bool
+    """False with `guard_commits=False`."""
     is_abandoned: bool
     """Whether it was cancelled or has timed out, so that its work may go on without the lock."""
     has_failed: bool
-    """Whether it is an `async with` that has ended with any exception."""
+    """Whether it is async code that has ended with any exception."""
     anchors: Sequence[Anchor]
     """The generators and exit stacks in which it has begun, innermost first."""
 
@@ -72,6 +82,11 @@ _transactions: ContextVar[tuple[OpenTransaction, ...]] = ContextVar(
 )
 _calls: ContextVar[tuple[_Call, ...]] = ContextVar("concord_calls_in_scopes", default=())
 _anchored: dict[Anchor, tuple[Scope, ...]] = {}
+_before_work: ContextVar[tuple[tuple[Scope, ...], ...]] = ContextVar(
+    "concord_scopes_before_work", default=()
+)
+"""The scopes around each running request or task, innermost last."""
+_PRUNE_EVERY = 64
 
 
 # Scopes
@@ -80,7 +95,10 @@ _anchored: dict[Anchor, tuple[Scope, ...]] = {}
 def enter(scope: Scope) -> None:
     """Put the current code into a scope."""
     patches.before_each_statement(_attach_if_manual)
-    _scopes.set((*_not_outlived(_without(scope)), scope))
+    _scopes.set((*_pruned(_without(scope)), scope))
+    if scope.acquired is not None:  # which may outlive the frame that an anchor names
+        _watch_requests()
+        return
     _remove_anchors(scope)
     scope.anchors = anchors.current()
     for anchor in scope.anchors:
@@ -91,6 +109,36 @@ def leave(scope: Scope) -> None:
     """Undo `enter`. The copies of the context stay in the scope."""
     _scopes.set(_without(scope))
     _remove_anchors(scope)
+
+
+def acquired_before(scope: Scope) -> list[Scope]:
+    """Return the context's scopes of earlier `acquire()` calls that may be of the same lock."""
+    return [each for each in _scopes.get() if each.acquired == scope.acquired]
+
+
+def begin_work(**_: Any) -> None:
+    """Note that a request or task begins."""
+    _before_work.set((*_before_work.get(), _scopes.get()))
+
+
+def end_work(**_: Any) -> None:
+    """Leave the scopes of the `acquire()` calls of the request or task that ends."""
+    *outer, before = _before_work.get() or [()]
+    _before_work.set(tuple(outer))
+    leave_acquired(keep=before)
+
+
+def leave_acquired(*, keep: Sequence[Scope] = ()) -> None:
+    """Leave the scopes of `acquire()` calls."""
+    if scopes := _scopes.get():
+        kept = set(keep)
+        _scopes.set(tuple(each for each in scopes if each.acquired is None or each in kept))
+
+
+@cache
+def _watch_requests() -> None:
+    request_started.connect(begin_work, dispatch_uid=__name__)
+    request_finished.connect(end_work, dispatch_uid=__name__)
 
 
 def current() -> tuple[Scope, ...]:
@@ -112,8 +160,18 @@ def anchored() -> list[Scope]:
 
 
 def is_under_lock() -> bool:
-    """Return whether a lock's `with` statement is open around the current code."""
+    """Return whether the current code holds a lock."""
     return any(scope.is_open for scope in current())
+
+
+def may_be_guarded() -> bool:
+    """Return False if the current code is certainly in no scope. This is fast."""
+    return bool(_scopes.get() or _anchored)
+
+
+def is_guarded() -> bool:
+    """Return whether a lock has a say in the commits of the current code."""
+    return any(each.is_enforced and (each.is_open or _is_abandoned(each)) for each in current())
 
 
 def attach(connection: Any) -> None:
@@ -139,6 +197,7 @@ def install() -> None:
     """Apply the patches that must be in effect before the first lock."""
     patches.around_commit_hooks(transaction_events.run_hooks)
     patches.around_sync_to_async(_call_in_thread)
+    isolation_patches.after_each_test(leave_acquired)
 
 
 async def _call_in_thread(call: Callable[[], Awaitable[Any]]) -> Any:
@@ -175,14 +234,17 @@ def _is_abandoned(scope: Scope) -> bool:
     return scope.is_abandoned or any(call.is_cancelled or scope.has_failed for call in calls)
 
 
-def _not_outlived(scopes: Sequence[Scope]) -> Sequence[Scope]:
+def _pruned(scopes: Sequence[Scope]) -> Sequence[Scope]:
     """Drop the scopes that had ended before an asyncio task began the current code.
 
     If such code takes a lock of its own, then the task has a life of its own too.
     """
     calls = _calls.get()
-    if not calls and asyncio._get_running_loop() is None:
+    # The examination of each scope would make acquiring thousands of locks quadratic.
+    if len(scopes) > _PRUNE_EVERY and len(scopes) % _PRUNE_EVERY:
         return scopes
+    if not calls and asyncio._get_running_loop() is None:
+        return [each for each in scopes if each.is_open or _is_abandoned(each)]
     return [each for each in scopes if each.is_open or any(each in call.around for call in calls)]
 
 
@@ -254,5 +316,5 @@ def _is_manual(connection: Any) -> bool:
 
 def _attach_if_manual(connection: Any, _sql: object) -> None:
     # With autocommit off, the first statement begins a transaction.
-    if (_scopes.get() or _anchored) and _is_manual(connection):
+    if may_be_guarded() and _is_manual(connection):
         attach(connection)

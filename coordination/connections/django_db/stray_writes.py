@@ -144,6 +144,12 @@ def cache_tables() -> set[str]:
     return {re.sub(r"\W", "_", table).lower() for table in tables}
 
 
+def has_project_table(tables: set[str]) -> bool:
+    """Return whether one of the tables is neither a cache's nor Concord's."""
+    tables = {table for table in tables if not table.startswith(_OWN_TABLE_PREFIX)}
+    return bool(tables and tables - cache_tables())
+
+
 def sql_text(text: Any) -> str:
     """Return the SQL as a str. psycopg also accepts bytes and composed objects."""
     if isinstance(text, bytes):
@@ -161,6 +167,4 @@ def _changes_data(connection: Any, sql: object) -> bool:
     """Return whether a statement changes more than caches and Concord's own records."""
     if sql is None:  # a stored procedure
         return True
-    tables = sql_write_detection.changed_tables(sql_text(sql), connection.vendor)
-    tables = {table for table in tables if not table.startswith(_OWN_TABLE_PREFIX)}
-    return bool(tables and tables - cache_tables())
+    return has_project_table(sql_write_detection.changed_tables(sql_text(sql), connection.vendor))

@@ -32,7 +32,8 @@ SELECT pg_backend_pid() <> %(pid)s,
     CASE WHEN pg_backend_pid() = %(pid)s AND level IN ('off', 'on')
         THEN set_config('synchronous_commit', current_setting('synchronous_commit'), false) END,
     CASE WHEN pg_backend_pid() = %(pid)s
-        THEN set_config('lock_timeout', %(lock_timeout)s, false) END
+        THEN set_config('lock_timeout', %(lock_timeout)s, false) END,
+    CASE WHEN pg_backend_pid() = %(pid)s THEN set_config('concord.is_direct', 'on', false) END
 FROM (SELECT current_setting('synchronous_commit') AS level, {MAKE_DURABLE}) AS found"""  # noqa: S608
 DEADLINE_MS = 2_000
 """The default deadline of a statement. The session's `lock_timeout` is set to suit it."""

@@ -28,7 +28,7 @@ ARGUMENT_COUNTS = {
 }
 """A valid number of arguments for each command, with which a script can ask for permission."""
 _CHANGES_NO_KEY = frozenset(
-    {*" ".join(_READS.values()).split(), "CONFIG", "PUBLISH", "XINFO", "XREAD"}
+    {*" ".join(_READS.values()).split(), "CONFIG", "PUBLISH", "PUBSUB", "XINFO", "XREAD"}
 )
 
 

@@ -311,6 +311,19 @@ class RedisSubscription:
         """Whether the connection was lost or closed, so that no more messages can arrive."""
         return self._is_disconnected
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether the connection is open, as far as this process can see, and has no message.
+
+        Any number of threads may read this at once, so each has a `poll` object of its own.
+        """
+        poll = select.poll()
+        try:
+            poll.register(self._connection, select.POLLIN)
+        except ValueError:  # it is closed
+            return False
+        return not poll.poll(0)
+
     def shutdown(self) -> None:
         """Disconnect from another thread. A waiting `message` call returns at once."""
         self._connection.shutdown()

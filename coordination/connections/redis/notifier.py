@@ -94,6 +94,12 @@ class RedisNotifier:
         runtime.check_fork()
         return self._store.wire_prefix + self._channel
 
+    @property
+    def name(self) -> str:
+        """The `channel` as `RedisStore.subscribe` takes it, without the store's prefix."""
+        runtime.check_fork()
+        return self._channel
+
     @contextmanager
     def register(self, id_: str) -> Iterator[Wakeup]:
         """Register a waiter during the block, and yield the `Wakeup` on which it can wait.

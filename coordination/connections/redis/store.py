@@ -248,18 +248,20 @@ class RedisStore:
         """Return a callable for a Lua script. The source is sent only if the server lacks it."""
         return Script(self, source)
 
-    def subscribe(self, *channels: str, deadline_ms: int | None = None) -> RedisSubscription:
+    def subscribe(
+        self, *channels: str, at_key: str | None = None, deadline_ms: int | None = None
+    ) -> RedisSubscription:
         """Subscribe to channels on a dedicated connection. Raises like `call`.
 
         A cluster forwards a published message to all servers, but PUBLISH counts only the
-        subscribers on its own server. So this subscribes on the server that would hold a key with
-        the channel's name.
+        subscribers on its own server. So this subscribes on the server that would hold `at_key`,
+        by default a key with the channel's name.
         """
         until = self._until(deadline_ms)
         if self._may_be_cluster or self._cluster is not None:
-            self._exchange((("EXISTS", channels[0]),), until)  # updates the slot map
+            self._exchange((("EXISTS", at_key or channels[0]),), until)  # updates the slot map
         commands = (("SUBSCRIBE", *channels),)
-        server, connection = self._send(commands, until)
+        server, connection = self._send(commands, until, at_key=at_key)
         try:
             for _ in channels:
                 self._single_reply([connection.read(until)])
@@ -340,15 +342,16 @@ class RedisStore:
         return cluster.complete(commands, replies, until)
 
     def _send(
-        self, commands: Sequence[Command], until: float
+        self, commands: Sequence[Command], until: float, *, at_key: str | None = None
     ) -> tuple[RedisServer, RedisConnection]:
         """Send commands without reading the replies, and return the server and connection used.
 
-        In a cluster, all commands go to the server that holds the first command's key.
+        In a cluster, all commands go to the server of `at_key`, or of the first command's key.
         """
         commands = self._renamed(commands)
         if self._cluster is not None:
-            return self._cluster.send(slot_of(commands[0]), commands, until)
+            (routed, *_) = commands if at_key is None else self._renamed([("EXISTS", at_key)])
+            return self._cluster.send(slot_of(routed), commands, until)
         return self._server, self._server.send(commands, until)
 
     def _servers(self, until: float) -> Sequence[RedisServer]:

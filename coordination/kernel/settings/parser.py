@@ -55,7 +55,7 @@ SECTION_KEYS: Mapping[str, tuple[str, ...]] = {
         *("USING", "REGISTER", "MAILBOX", "DEADLINE", "PATIENCE", "POLL"),
         *("ARGUMENTS_BYTES_MAX", "BRANCHES_PER_MESSAGE", "RETENTION", "STUCK"),
     ),
-    "LOCKS": ("TTL", "WAIT", "MAX_HOLD"),
+    "LOCKS": ("TTL", "WAIT", "MAX_HOLD", "DISCONNECT_GRACE"),
     "QUEUES": (
         *("VISIBILITY", "MAX_ATTEMPTS", "BACKOFF", "BACKOFF_MAX"),
         *("DEDUP_WINDOW", "BODY_BYTES_MAX"),
@@ -400,12 +400,19 @@ def _peers(raw: object, own: str) -> Mapping[str, Mapping[str, str]]:
 def _locks(table: Mapping[str, object]) -> LockSettings:
     where = f"{_ROOT}['LOCKS']"
     waits_forever = validators.is_none(optional(table, "WAIT", ""))
-    holds_forever = validators.is_none(optional(table, "MAX_HOLD", ""))
+    holds_forever = validators.is_none(optional(table, "MAX_HOLD", None))
+    has_grace = not validators.is_none(optional(table, "DISCONNECT_GRACE", ""))
     locks = LockSettings(
         ttl_ms=duration(table, "TTL", 30, where),
         wait_ms=None if waits_forever else duration(table, "WAIT", 10, where, zero=True),
-        max_hold_ms=None if holds_forever else duration(table, "MAX_HOLD", 3600, where),
+        max_hold_ms=None if holds_forever else duration(table, "MAX_HOLD", 0, where),
+        grace_ms=duration(table, "DISCONNECT_GRACE", 2.5, where) if has_grace else None,
     )
+    if locks.grace_ms is not None and locks.grace_ms < 1_000:
+        raise SettingsError(
+            f"{where}['DISCONNECT_GRACE'] must be at least 1 second, not "
+            f"{locks.grace_ms / 1000:g}. Raise it, or write None to rely on the lease alone."
+        )
     if locks.max_hold_ms is not None and locks.ttl_ms > locks.max_hold_ms:
         raise SettingsError(
             f"{where}['TTL'] ({locks.ttl_ms / 1000:g} s) is longer than 'MAX_HOLD' "

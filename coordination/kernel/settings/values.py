@@ -97,8 +97,10 @@ class LockSettings:
     ttl_ms: int = 30_000
     wait_ms: int | None = 10_000
     """How long a caller waits to acquire a lock by default. None means no limit."""
-    max_hold_ms: int | None = 3_600_000
+    max_hold_ms: int | None = None
     """How long a lease is renewed by default. None means no limit."""
+    grace_ms: int | None = 2_500
+    """How long a holder without a connection keeps its lock. None means the whole lease."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

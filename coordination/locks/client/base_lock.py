@@ -7,7 +7,7 @@ from typing import Never, NoReturn, Self
 from coordination import registry
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import CoordinationError, InvalidArgument, LockTimeout, NotOwner
-from coordination.locks.client import acquisition, async_acquisition, reuse
+from coordination.locks.client import acquisition, async_acquisition, explicit_calls, reuse
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.locks.client.options import (
@@ -67,7 +67,8 @@ class BaseLock(WithStatements[Grant]):
     def acquire(self, wait: Seconds | None = DEFAULT, **unknown: Never) -> Grant | None:
         """Acquire the lock and return the grant, or None if it is still busy after `wait` seconds.
 
-        `wait` replaces the value that this object was created with.
+        `wait` replaces the value that this object was created with. The grant guards the caller's
+        writes as a `with` statement does, until its release or the end of the request or task.
 
         Raises InvalidArgument if this object already holds the lock, and StoreUnavailable or
         OutcomeUnknown if the store fails. A lock that was granted despite the error is released in
@@ -76,7 +77,15 @@ class BaseLock(WithStatements[Grant]):
         """
         if unknown:
             reject_unknown_options("acquire", unknown, ("wait",))
-        return self._for_acquire()._acquire(wait_seconds(wait, default=self._options.wait_s))
+        grant = self._for_acquire()._acquire(wait_seconds(wait, default=self._options.wait_s))
+        try:
+            if grant is not None:
+                explicit_calls.guard_acquired([grant], is_enforced=self._guard_commits)
+        except BaseException as error:
+            if grant is not None:
+                clean_up_if_interrupted(error, grant.release)
+            raise
+        return grant
 
     def _acquire(
         self,
@@ -87,22 +96,28 @@ class BaseLock(WithStatements[Grant]):
     ) -> Grant | None:
         """Acquire the lock and return the grant, or None if it is still busy after `wait_s`.
 
-        Inside `atomic()`, a `with` block keeps its lock until the commit. Such a grant from an
-        earlier block in this thread is reused or upgraded, instead of being waited for.
+        A transaction keeps its locks until the commit. Such a grant from an earlier acquisition in
+        this thread is reused or upgraded, instead of being waited for.
         """
         require_no_event_loop("acquire", "aacquire")
         requested_at = clock.monotonic()
-        request = build_request(self.resource, self._options)
+        request = build_request(self.resource, self._options, is_held_here=True)
         # A signal handler can raise in any call, so none may come between a grant and the `return`.
         self._acquiring[request.id] = request
         try:
             self._check_unused()
-            if self._may_reuse(wait_s, is_block=is_block):
-                reused = reenter(self._locks, self.resource, self._options, is_block=is_block)
-                if reused is not None:
-                    self._grant = reused
-                    return reused
-            shared = upgradable(self._locks, request) if is_block else None
+            is_query = self._is_query(wait_s, is_block=is_block)
+            reused = reenter(
+                self._locks,
+                self.resource,
+                self._options,
+                is_block=is_block,
+                only_if_given_up=is_query,
+            )
+            if reused is not None:
+                self._grant = reused
+                return reused
+            shared = upgradable(self._locks, request, only_if_given_up=is_query)
             if shared is not None:
                 acquired = upgrade(self._locks, request, shared.grant, wait_s=wait_s)
             else:
@@ -119,7 +134,7 @@ class BaseLock(WithStatements[Grant]):
                     shared.replace_grant(grant)
                 return grant  # noqa: TRY300
             except BaseException as error:
-                if self._grant is None or self._grant.request is not request:
+                if self._grant is None or self._grant.request.id != request.id:
                     acquisition.cancel_request(self._locks, request, error)
                 else:
                     release_unused([self._grant])
@@ -132,25 +147,36 @@ class BaseLock(WithStatements[Grant]):
         """Async version of `acquire()`."""
         if unknown:
             reject_unknown_options("acquire", unknown, ("wait",))
-        return await self._for_acquire()._aacquire(wait_seconds(wait, default=self._options.wait_s))
+        wait_s = wait_seconds(wait, default=self._options.wait_s)
+        grant = await self._for_acquire()._aacquire(wait_s)
+        if grant is not None:
+            await explicit_calls.aguard_acquired([grant], is_enforced=self._guard_commits)
+        return grant
 
     async def _aacquire(self, wait_s: float | None, *, is_block: bool = False) -> Grant | None:
         """Async version of `_acquire()`."""
-        if not (self._may_reuse(wait_s, is_block=is_block) and reuse.is_in_transaction()):
+        if not reuse.is_in_transaction():
             return await self._arequest(wait_s)
         self._check_unused()
         turns = Turns.of(self._locks, self.resource)
-        again = partial(self._areuse, is_block=is_block)
+        again = partial(
+            self._areuse, is_block=is_block, is_query=self._is_query(wait_s, is_block=is_block)
+        )
         return await turns.acquire(again, self._arequest, wait_s=wait_s)
 
-    async def _areuse(self, wait_s: float | None, *, is_block: bool) -> Grant | None:
+    async def _areuse(
+        self, wait_s: float | None, *, is_block: bool, is_query: bool
+    ) -> Grant | None:
         """Reuse or upgrade a grant that the transaction of the synchronous caller keeps."""
-        request = build_request(self.resource, self._options)
+        request = build_request(self.resource, self._options, is_held_here=True)
 
         def in_transaction() -> None:
-            self._grant = reenter(self._locks, self.resource, self._options, is_block=is_block)
-            if self._grant is None and is_block and upgradable(self._locks, request):
-                BaseLock._acquire(self, wait_s, is_block=True)
+            store = self._locks
+            self._grant = reenter(
+                store, self.resource, self._options, is_block=is_block, only_if_given_up=is_query
+            )
+            if self._grant is None and upgradable(store, request, only_if_given_up=is_query):
+                BaseLock._acquire(self, wait_s, is_block=is_block)
 
         try:
             await reuse.run_in_transaction(in_transaction)
@@ -163,7 +189,7 @@ class BaseLock(WithStatements[Grant]):
 
     async def _arequest(self, wait_s: float | None) -> Grant | None:
         requested_at = clock.monotonic()
-        request = build_request(self.resource, self._options)
+        request = build_request(self.resource, self._options, is_held_here=True)
         self._acquiring[request.id] = request
         try:
             self._check_unused()
@@ -177,9 +203,9 @@ class BaseLock(WithStatements[Grant]):
         finally:
             del self._acquiring[request.id]
 
-    def _may_reuse(self, wait_s: float | None, *, is_block: bool) -> bool:
-        # `acquire(wait=0)` only asks whether the lock is free.
-        return is_block or (self.resource.kind is ResourceKind.LOCK and wait_s != 0)
+    def _is_query(self, wait_s: float | None, *, is_block: bool) -> bool:
+        """Return whether the call only asks if the lock is free, even of a `with` statement."""
+        return not is_block and wait_s == 0
 
     def renew(self) -> None:
         """Call `Grant.renew()`. Raises NotOwner if no grant is held."""
@@ -204,7 +230,7 @@ class BaseLock(WithStatements[Grant]):
         own._clear_grant(grant)
 
     def ensure_held(self) -> None:
-        """Raise LockLost unless the lock is still held. This does not contact the store."""
+        """Raise LockLost unless the lock is still held. See `Grant.ensure_held()`."""
         self._require_grant().ensure_held()
 
     def info(self) -> LockInfo:
@@ -232,7 +258,7 @@ class BaseLock(WithStatements[Grant]):
 
     def _is_acquired_by_other(self, caller: str) -> bool:
         held = self._grant
-        is_held = held is not None and held.lost is None and not held.released
+        is_held = held is not None and held.is_in_store and not held.released
         requests = list(self._acquiring.values())
         if held is not None and is_held:
             requests.append(held.request)
@@ -282,7 +308,7 @@ class BaseLock(WithStatements[Grant]):
         """Raise InvalidArgument if this object is already acquiring or holding the lock."""
         if len(self._acquiring) > 1:
             raise self._reentry_error("being acquired")
-        if (held := self._grant) is not None and held.lost is None and not held.released:
+        if (held := self._grant) is not None and held.is_in_store and not held.released:
             raise self._reentry_error("held")
 
     def _hold(
@@ -299,6 +325,7 @@ class BaseLock(WithStatements[Grant]):
             waited=clock.monotonic() - requested_at,
             max_hold_ms=self._options.max_hold_ms,
             renewals=lease_renewer if self._options.renew else None,
+            releaser=explicit_calls,
         )
         if self._options.renew:
             lease_renewer.start_renewing(grant)

@@ -2,17 +2,20 @@
 
 The store expires the lease by its own clock. This process stops trusting the lease slightly
 earlier: it measures the lease on its monotonic clock, starting from before the request was sent.
+
+A store may also end the grant of a process that has no connection; see `liveness`.
 """
 
 import logging
 import math
 import os
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any, Protocol
+from functools import partial
+from typing import Any, Protocol, cast
 
 from coordination import runtime
 from coordination.connections.thread_pools import require_no_event_loop
@@ -28,7 +31,7 @@ from coordination.locks.core.types import (
 )
 from coordination.locks.stores.protocol import LockStore
 from coordination.locks.stores.session_loss import on_session_lost
-from coordination.runtime import clock, hand_overs
+from coordination.runtime import clock, deadlines, hand_overs
 from coordination.runtime.retry import retry_if_unknown
 from coordination.runtime.waits import clean_up_if_interrupted
 
@@ -40,6 +43,11 @@ CLOCK_DRIFT, SAFETY_MARGIN_S = 0.01, 0.002
 `CLOCK_DRIFT` is a fraction of the lease that allows for clock drift. `SAFETY_MARGIN_S` is a fixed
 number of seconds on top.
 """
+TRUSTED_GRACE = 0.9
+"""The fraction of `grace_ms` after the store's last reply in which a grant is confirmed."""
+CONFIRM_MS = 1_000
+"""The deadline of the renewal with which a caller finds out whether it still has the lock."""
+UNCONFIRMED = "the store did not respond, and may have given the lock to the next waiter"
 RENEWALS_PER_LEASE = 3
 """A lease is renewed after a third of it has passed, which leaves time for two failed attempts."""
 CONFIRMATION_WAIT_S = 0.25
@@ -60,6 +68,16 @@ class GrantRenewer(Protocol):
         """Stop renewing the grant."""
 
 
+class GrantReleaser(Protocol):
+    """The part of `explicit_calls` that a grant uses. It knows the caller's transactions."""
+
+    def release(self, grant: Grant) -> None:
+        """Do what `Grant.release()` says."""
+
+    async def agive_up(self, grants: Sequence[Grant]) -> list[Grant]:
+        """End the use of these grants, and return those that no transaction keeps."""
+
+
 @dataclass(slots=True)
 class GrantUse:
     """What uses a grant in this process. `holds` and `reentrancy` maintain it."""
@@ -68,10 +86,20 @@ class GrantUse:
     """The `Hold`, which lives only for as long as a statement or a transaction refers to it."""
     entries: frozenset[object] = frozenset()
     """For a reentrant lock, the acquisitions that share the grant and are not yet released."""
-    is_given_up: bool = False
-    """Whether the holder has called `release()`, whatever its result."""
     is_left_behind: bool = False
     """Whether only transactions that go on without its caller keep the grant."""
+
+
+@dataclass(slots=True)
+class Acquisition:
+    """One caller's use of a grant, which a transaction may outlast."""
+
+    scope: Any = None
+    """The `LockScope` that guards the caller's writes."""
+    is_given_up: bool = False
+    """Whether the caller has called `release()`, whatever its result."""
+    has_ended: bool = False
+    """Whether that call has left the grant to a transaction, or to an outer acquisition."""
 
 
 class Grant:
@@ -86,8 +114,10 @@ class Grant:
         waited: float,
         max_hold_ms: int | None,
         renewals: GrantRenewer | None,
+        releaser: GrantReleaser,
     ) -> None:
         self.request = request
+        self._releaser = releaser
         self.waited = waited
         """Seconds that the caller waited for the lock."""
         self.lock_store = store
@@ -102,8 +132,18 @@ class Grant:
         self._pid = os.getpid()
         self._released = False
         self.use = GrantUse()
+        self.acquisition = Acquisition()
         held, sent_at, self._confirmation = acquired
         self._hold_until = _hold_deadline(max_hold_ms, since=sent_at)
+        self.confirmed_until = math.inf
+        """Until when the store cannot take this process for dead, on the monotonic clock."""
+        self._is_store_silent = False
+        self._is_releasing = False
+        if held.presence is not None:
+            self.confirmed_until = sent_at
+        elif request.grace_ms is not None:
+            # This process could miss the reply to a renewal that the store accepts it for.
+            self.request = replace(request, grace_ms=None)
         self._extend(held, sent_at)
         _grants.add(self)
         hand_overs.mark()
@@ -157,12 +197,42 @@ class Grant:
 
     @property
     def released(self) -> bool:
+        """Whether the lock was released. After `release()`, a transaction may still keep it."""
+        return self._released or self.acquisition.has_ended
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether the grant belongs to the parent of this forked process."""
+        return self._pid != os.getpid()
+
+    @property
+    def is_in_store(self) -> bool:
+        """Whether the store still has the grant, as far as this process knows."""
+        return not self._released and self.known_loss is None
+
+    @property
+    def has_left_store(self) -> bool:
         """Whether the store has confirmed the release."""
         return self._released
 
     @property
     def lost(self) -> str | None:
-        """The reason why the lock was lost, or None. Reading this does not contact the store."""
+        """The reason why the lock was lost, or None.
+
+        Reading this contacts the store only after the process was stalled for seconds.
+        """
+        if self.known_loss is None and self.is_unconfirmed:
+            self.stored._confirm()
+        return self._lost_reason
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether the store may have taken this process for dead since its last reply."""
+        return clock.monotonic() >= self.confirmed_until and not self._released
+
+    @property
+    def known_loss(self) -> str | None:
+        """Like `lost`, for a caller that leaves an unconfirmed grant to the store's next reply."""
         runtime.check_fork()
         if (
             self._lost_reason is None
@@ -175,11 +245,9 @@ class Grant:
         return self._lost_reason
 
     def ensure_held(self) -> None:
-        """Raise LockLost unless the lock is still held. This does not contact the store."""
-        if self._released:
-            raise LockLost(
-                f"{self.resource} was already released.", name=self.name, store=self.store
-            )
+        """Raise LockLost unless the lock is still held. Like `lost`, this normally does no I/O."""
+        if self.released:
+            raise self._released_error()
         if (reason := self.lost) is not None:
             raise self.lost_error(reason)
 
@@ -192,10 +260,21 @@ class Grant:
         require_no_event_loop("renew", "arenew")
         self._renew()
 
-    def _renew(self) -> None:
-        self.ensure_held()
+    def _confirm(self) -> None:
+        """Find out whether an unconfirmed grant is held, and else mark it as lost."""
+        if not self._is_store_silent and self.may_be_renewed:
+            with suppress(CoordinationError):
+                deadlines.run_unlimited(partial(self._renew, deadline_ms=CONFIRM_MS))
+        if self.is_unconfirmed:
+            self.mark_lost(UNCONFIRMED)
+
+    def _renew(self, *, deadline_ms: int | None = None) -> None:
+        if self._released:
+            raise self._released_error()
+        if (reason := self.known_loss) is not None:
+            raise self.lost_error(reason)
         sent_at = clock.monotonic()
-        (held,) = self.lock_store.renew([self.request])
+        (held,) = self.lock_store.renew([self.request], deadline_ms=deadline_ms)
         if isinstance(held, CoordinationError):
             raise held
         if held is None:
@@ -226,30 +305,27 @@ class Grant:
             self._renewals = renewals
 
     def release(self) -> None:
-        """Release the lock.
+        """Release the lock. Inside a transaction, that happens after its commit or rollback.
 
         Raises NotOwner if the lock is no longer held. Raises StoreUnavailable or OutcomeUnknown if
         the store does not respond; it is then safe to call this again.
         """
         require_no_event_loop("release", "arelease")
-        self._give_up()
         try:
-            self.release_in_store()
+            self._releaser.release(self)
         except BaseException as error:
-            clean_up_if_interrupted(error, self.release_in_store)
+            clean_up_if_interrupted(error, partial(self._releaser.release, self))
             raise
 
-    def _give_up(self) -> None:
-        self.use.is_given_up = True
-
     def release_in_store(self, *, deadline_ms: int | None = None) -> None:
-        """Send the release. Unlike `release()`, this leaves the grant's `use` as it is."""
+        """Send the release at once, whatever still uses the grant."""
         if self._released:
-            raise self._not_owner_error("was already released")
-        if self._pid != os.getpid():
-            raise self._not_owner_error("is held by the parent of this forked process")
+            raise self.not_owner_error("was already released")
+        if self.is_inherited:
+            raise self.not_owner_error("is held by the parent of this forked process")
         if self._loss_confirmed:
-            raise self._not_owner_error(f"is no longer held: {self._lost_reason}")
+            raise self.not_owner_error(f"is no longer held: {self._lost_reason}")
+        self._is_releasing = True
         if self._renewals is not None:
             self._renewals.stop_renewing(self)
         # Release is idempotent: a retry gets the result of the first call.
@@ -263,7 +339,7 @@ class Grant:
             self._released = True
             return
         self.mark_removed()
-        raise self._not_owner_error(f"is no longer held: {self._lost_reason}")
+        raise self.not_owner_error(f"is no longer held: {self._lost_reason}")
 
     async def arenew(self) -> None:
         """Async version of `renew()`."""
@@ -271,8 +347,9 @@ class Grant:
 
     async def arelease(self) -> None:
         """Async version of `release()`. A cancellation does not stop it."""
-        self._give_up()
-        await thread_pool.in_thread(self.release_in_store, store=self.lock_store, is_cleanup=True)
+        if await self._releaser.agive_up([self]):
+            release = self.release_in_store
+            await thread_pool.in_thread(release, store=self.lock_store, is_cleanup=True)
 
     def when_lost(self, call: Callable[[str], None]) -> None:
         """Register a callback that receives the reason as soon as the lock is known to be lost.
@@ -301,6 +378,38 @@ class Grant:
         # left.
         self.lease_s = lease_s if held.revoked_at_us is None else self.request.ttl_ms / 1000
         self.due_at = sent_at + self.lease_s / RENEWALS_PER_LEASE
+        self._note_reply(sent_at)
+
+    def _note_reply(self, sent_at: float) -> None:
+        if (grace_ms := self.request.grace_ms) is not None:
+            until = sent_at + grace_ms / 1000 * TRUSTED_GRACE
+            self.confirmed_until = max(self.confirmed_until, until)
+            self._is_store_silent = False
+
+    def note_report(self, presence: str | None, *, sent_at: float) -> bool:
+        """Apply the reply to `report_alive()`. Return False if the grant needs a renewal instead.
+
+        It does if the store could have removed it before the report arrived.
+        """
+        with self._mutex:
+            if presence is None or presence != self._lease.presence or self.is_unconfirmed:
+                return False
+            self._note_reply(sent_at)
+        return True
+
+    def note_silence(self, *, next_reply_by: float) -> None:
+        """Record that the store has not responded, and cannot before `next_reply_by`.
+
+        The grant survives that unless its holder asks about it, or has asked to be notified.
+        """
+        self._is_store_silent = True
+        if self._lost_callbacks and self.confirmed_until <= next_reply_by:
+            self.mark_lost(UNCONFIRMED)
+
+    @property
+    def needs_reports(self) -> bool:
+        """Whether the holder still relies on the grant."""
+        return not self._is_releasing and self.known_loss is None
 
     def read_confirmation(self, *, timeout_s: float) -> bool:
         """Wait up to `timeout_s` for the store to extend this grant's lease to the full TTL.
@@ -349,7 +458,7 @@ class Grant:
     @property
     def may_be_renewed(self) -> bool:
         """Whether the lock is still held and `max_hold` has not passed."""
-        return self.lost is None and clock.monotonic() < self._hold_until
+        return self.needs_reports and clock.monotonic() < self._hold_until
 
     @property
     def needs_release(self) -> bool:
@@ -357,26 +466,14 @@ class Grant:
 
         That includes a lock that was lost with its ZooKeeper connection: the session can survive.
         """
-        if self.lost is None:
+        if self.known_loss is None:
             return True
         return not self._loss_confirmed and clock.monotonic() < self.trusted_until
 
-    # Aliases for the names in 0.1.0
+    def _released_error(self) -> LockLost:
+        return LockLost(f"{self.resource} was already released.", name=self.name, store=self.store)
 
-    given_back = released
-    outlast = extend_for_reentry
-    extended = update_lease
-    lose = mark_lost
-    gone = mark_removed
-
-    def hear(self, *, patience_s: float) -> bool:
-        """Wait up to `patience_s` seconds for the store to extend this grant's short first lease.
-
-        This is an alias of `read_confirmation()`.
-        """
-        return self.read_confirmation(timeout_s=patience_s)
-
-    def _not_owner_error(self, problem: str) -> NotOwner:
+    def not_owner_error(self, problem: str) -> NotOwner:
         return NotOwner(f"{self.resource} {problem}.", name=self.name, store=self.store)
 
     def lost_error(self, reason: str) -> LockLost:
@@ -401,7 +498,15 @@ class AbandonedRequest(Grant):
     def __init__(self, request: LockRequest, *, store: LockStore, lifetime_ms: int) -> None:
         lease = Granted(token=0, since_us=0, until_us=lifetime_ms * 1000, now_us=0)
         acquired = AcquiredLease(lease, clock.monotonic())
-        super().__init__(request, acquired, store=store, waited=0, max_hold_ms=None, renewals=None)
+        super().__init__(
+            request,
+            acquired,
+            store=store,
+            waited=0,
+            max_hold_ms=None,
+            renewals=None,
+            releaser=cast("GrantReleaser", None),  # no caller has it
+        )
         _grants.discard(self)
 
     def release_in_store(self, *, deadline_ms: int | None = None) -> None:
@@ -436,7 +541,7 @@ def _mark_all_lost(store: LockStore, reason: str) -> None:
 
 def held_request_ids() -> set[str]:
     """Return the request ids of the grants that this process believes it holds."""
-    return {each.request.id for each in _all_grants() if each.lost is None and not each.released}
+    return {each.request.id for each in _all_grants() if each.is_in_store}
 
 
 def left_behind_ids() -> set[str]:
@@ -446,12 +551,12 @@ def left_behind_ids() -> set[str]:
 
 def holding_contexts() -> set[str]:
     """Return the ids of this process's threads and tasks that have an unreleased grant."""
-    return {each.request.context for each in _all_grants() if not each.released}
+    return {each.request.context for each in _all_grants() if not each._released}
 
 
 def unreleased_tokens() -> frozenset[int]:
     """Return the tokens of the grants that this process has not released, lost ones included."""
-    return frozenset(each.token for each in _all_grants() if not each.released)
+    return frozenset(each.token for each in _all_grants() if not each._released)
 
 
 def _all_grants() -> list[Grant]:

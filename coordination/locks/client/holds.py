@@ -1,4 +1,4 @@
-"""Keeps a lock until its `with` statement, and every transaction attached to it, has ended.
+"""Keeps a lock until its caller has released it, and every transaction attached to it has ended.
 
 The next holder must see this holder's writes, and no transaction may commit after the release.
 While a transaction of this thread keeps the lock, the thread may enter it again. Otherwise the
@@ -6,7 +6,6 @@ thread would wait for itself.
 """
 
 import logging
-import os
 import threading
 import weakref
 from collections.abc import Callable
@@ -34,7 +33,7 @@ class _StatementUser:
 
 STATEMENT: Final = _StatementUser()
 """Among the users of a hold, this stands for the code that has acquired the lock."""
-LATE_REASON: Final = "it was released when its `async with` statement was cancelled or failed"
+LATE_REASON: Final = "it was released when the async code that held it was cancelled or failed"
 _REMEDY: Final = (
     "Repeat the work under a new lock, or pass guard_commits=False to commit regardless."
 )
@@ -47,20 +46,24 @@ _LATE_REMEDY: Final = (
 
 
 class Hold:
-    """A grant, and its users: the `with` statement and the guards of transactions."""
+    """A grant, and its users: the code that has acquired it, and the guards of transactions."""
 
     def __init__(self, grant: Grant) -> None:
-        self._pid = os.getpid()
         self._mutex = runtime.mutex()
         self._users: set[object] = {STATEMENT}
         self._last_user: weakref.ref[object] | None = None
+        self.was_given_up = False
+        """Whether the latest caller has ended its use with `release()`."""
         self.replace_grant(grant)
 
     @staticmethod
     def of(grant: Grant) -> Hold:
         """Return the grant's hold, which lives for as long as a user refers to it."""
         hold: Hold | None = None if grant.use.hold is None else grant.use.hold()
-        return hold or Hold(grant.stored)
+        if hold is None:
+            with grant._mutex:  # a grant from `acquire()` can meet two threads' transactions
+                hold = (grant.use.hold and grant.use.hold()) or Hold(grant.stored)
+        return hold
 
     def replace_grant(self, grant: Grant) -> None:
         """Hold this grant, such as the exclusive one that replaces a shared one."""
@@ -69,8 +72,8 @@ class Hold:
 
     @property
     def is_wanted(self) -> bool:
-        """Return False once the code has called `release()`, and in a forked child."""
-        return not self.grant.use.is_given_up and self._pid == os.getpid()
+        """Return False in a forked child."""
+        return not self.grant.is_inherited
 
     @property
     def has_ended(self) -> bool:
@@ -105,17 +108,18 @@ class Hold:
     def can_enter(self) -> bool:
         """Return whether only transactions keep the lock, and the thread can see their writes."""
         users = list(self._users)
-        if not users or STATEMENT in users or self.grant.released or self.grant.lost is not None:
+        if not users or STATEMENT in users or not self.grant.is_in_store:
             return False
         return not any(isinstance(user, LockGuard) and user.has_left_thread for user in users)
 
     def enter(self) -> bool:
-        """Use the grant for another `with` statement. Return False if that is not possible."""
+        """Use the grant for another acquisition. Return False if that is not possible."""
         with self._mutex:
             if not self._users or STATEMENT in self._users:
                 return False
             self._users.add(STATEMENT)
         self.grant.use.is_left_behind = False
+        self.was_given_up = False
         return True
 
     def finish(self, user: object) -> bool:
@@ -250,11 +254,11 @@ _thread_guards = _ThreadGuards()
 
 
 def kept_by_thread(
-    store: LockStore, resource: Resource, fits: Callable[[Grant], bool]
+    store: LockStore, resource: Resource, fits: Callable[[Hold], bool]
 ) -> Hold | None:
     """Return a hold that a transaction of this thread keeps, and that the thread may enter."""
     for guard in list(_thread_guards.by_lock.get((store, resource), ())):
-        if not guard.has_ended and fits(guard.hold.grant) and guard.hold.can_enter():
+        if not guard.has_ended and fits(guard.hold) and guard.hold.can_enter():
             return guard.hold
     return None
 

@@ -12,6 +12,7 @@ from weakref import WeakKeyDictionary
 from coordination import runtime
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.locks.client.grant import RENEWALS_PER_LEASE, Grant
+from coordination.locks.client.liveness import reporter_of
 from coordination.locks.stores.protocol import LockStore
 from coordination.runtime import clock
 
@@ -62,6 +63,8 @@ class LeaseRenewer:
         with self._thread.mutex:
             self._due[grant] = due = grant.due_at
             self._wake(due)
+        if grant.request.grace_ms is not None:
+            reporter_of(grant.lock_store).add(grant)
 
     def release_later(self, grant: Grant) -> None:
         """Release the grant in the background, retrying until the store responds or the lease
@@ -193,7 +196,7 @@ class LeaseRenewer:
     def _try_release(self, grant: Grant) -> bool:
         """Try to release the grant. Return whether the store responded."""
         self.stop_renewing(grant)
-        if grant.released:  # a call that had timed out completed after all
+        if grant.has_left_store:  # a call that had timed out completed after all
             return True
         try:
             grant.release_in_store(deadline_ms=RELEASE_DEADLINE_MS)

@@ -1,19 +1,17 @@
-"""The base of an acquisition that shares the grant of an earlier one."""
+"""An acquisition that shares the grant of an earlier one."""
 
 from typing import TYPE_CHECKING
 
-from coordination.locks.client.grant import Grant, GrantRenewer
+from coordination.locks.client.grant import Acquisition, Grant, GrantRenewer
 from coordination.locks.core.types import Granted
 
 
 class NestedGrant(Grant):
-    """A `Grant` without a lease of its own: it reads and changes that of `outer`.
-
-    A subclass decides what a release of this acquisition means.
-    """
+    """A `Grant` without a lease of its own: it reads and changes that of `outer`."""
 
     def __init__(self, outer: Grant) -> None:
         self.outer = outer
+        self.acquisition = Acquisition()
 
     if not TYPE_CHECKING:  # mypy would accept every misspelt attribute
 
@@ -43,10 +41,3 @@ class NestedGrant(Grant):
 
     def mark_removed(self) -> None:
         self.outer.mark_removed()
-
-    # Aliases for the names in 0.1.0
-
-    outlast = extend_for_reentry
-    extended = update_lease
-    lose = mark_lost
-    gone = mark_removed

@@ -49,6 +49,8 @@ class LockOptions:
     guard_commits: bool
     max_hold_ms: int | None
     """How long after the grant the lease stops being renewed. None renews it forever."""
+    grace_ms: int | None
+    """See `LockRequest.grace_ms`. A lease that is not renewed is meant to outlast its process."""
     using: str | None
     owner: str | None
     metadata: str
@@ -93,13 +95,16 @@ def _validate_cached(
     defaults = conf.current().locks
     _flag(given, "reentrant", default=False)
     ttl, max_hold, owner = given.get("ttl"), given.get("max_hold", DEFAULT), given.get("owner")
+    ttl_ms = defaults.ttl_ms if ttl is None else _ttl_ms(ttl)
+    renew = _flag(given, "renew", default=True)
     return LockOptions(
-        ttl_ms=defaults.ttl_ms if ttl is None else _ttl_ms(ttl),
+        ttl_ms=ttl_ms,
+        grace_ms=grace_for(ttl_ms) if renew else None,
         wait_s=wait_seconds(given.get("wait", DEFAULT), default=_in_s(defaults.wait_ms)),
         mode=LockMode.SHARED if _flag(given, "shared", default=False) else mode,
         limit=limit,
         guard_commits=_flag(given, "guard_commits", default=True),
-        renew=_flag(given, "renew", default=True),
+        renew=renew,
         max_hold_ms=_max_hold_ms(max_hold, default=defaults.max_hold_ms),
         using=given.get("using"),
         owner=None if owner is None else names.validate_name(owner, what="owner"),
@@ -108,6 +113,12 @@ def _validate_cached(
 
 
 conf.when_changed(_validate_cached.cache_clear)
+
+
+def grace_for(ttl_ms: int) -> int | None:
+    """Return the `grace_ms` of a renewed lease, or None if the lease itself ends as soon."""
+    grace_ms = conf.current().locks.grace_ms
+    return grace_ms if grace_ms is not None and grace_ms < ttl_ms else None
 
 
 def reject_unknown_options(

@@ -11,7 +11,7 @@ from typing import Final
 
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import InvalidArgument, NotOwner
-from coordination.locks.client import caller_context
+from coordination.locks.client import caller_context, explicit_calls
 from coordination.locks.client.base_lock import BaseLock
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.nested_grant import NestedGrant
@@ -43,25 +43,29 @@ class GrantEntry(NestedGrant):
         require_no_event_loop("release", "arelease")
         with self._releasing() as is_last:
             if is_last:
-                self.outer.release()
+                super().release()
 
     async def arelease(self) -> None:
         """Async version of `release()`."""
         with self._releasing() as is_last:
             if is_last:
-                await self.outer.arelease()
+                await super().arelease()
 
     @contextmanager
     def _releasing(self) -> Iterator[bool]:
         """End this entry, unless the store does not respond, after which the caller may retry."""
         if self.released:
-            raise self._not_owner_error("was already released")
+            raise self.not_owner_error("was already released")
         try:
             yield len(self.use.entries) == 1
         except NotOwner:
-            self.use.entries -= {self.key}
+            self._end()
             raise
+        self._end()
+
+    def _end(self) -> None:
         self.use.entries -= {self.key}
+        explicit_calls.stop_guarding(self)
 
 
 class Reentrancy(BaseLock):

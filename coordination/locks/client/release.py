@@ -4,6 +4,7 @@ import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import (
     CoordinationError,
     LockLost,
@@ -12,9 +13,10 @@ from coordination.exceptions import (
     StoreUnavailable,
 )
 from coordination.locks.client import thread_pool
-from coordination.locks.client.grant import Grant
+from coordination.locks.client.grant import UNCONFIRMED, Grant
 from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.runtime import clock, deadlines
+from coordination.runtime.waits import clean_up_if_interrupted
 
 logger = logging.getLogger(__name__)
 
@@ -23,22 +25,33 @@ def release_grant(grant: Grant) -> None:
     """Release the grant, unless it is already released. Raises LockLost if the lock was lost.
 
     If the store does not respond, the lease renewal thread retries the release and no error is
-    raised, because the work under the lock succeeded. That thread also takes over if the store's
+    raised, unless it was already silent during the work. That thread also takes over if the store's
     connection is in use, which can happen when the garbage collector closes an unfinished generator
     that holds a lock.
     """
-    if grant.released:
+    if grant.has_left_store:
         return
-    reason = grant.lost
+    reason, is_unconfirmed = grant.known_loss, grant.is_unconfirmed
     try:
-        grant.release()
+        _release_in_store(grant)
     except NotOwner as error:
         reason = reason or str(error)
     except (StoreUnavailable, OutcomeUnknown) as error:
         if reason is None or grant.needs_release:
             _release_in_background(grant, error)
+        if is_unconfirmed:
+            reason = reason or UNCONFIRMED
     if reason is not None:
         raise lost_error(grant, reason)
+
+
+def _release_in_store(grant: Grant) -> None:
+    require_no_event_loop("release", "arelease")
+    try:
+        grant.release_in_store()
+    except BaseException as error:
+        clean_up_if_interrupted(error, grant.release_in_store)
+        raise
 
 
 def lost_error(grant: Grant, reason: str) -> LockLost:

@@ -11,8 +11,13 @@ from coordination.runtime.process_identity import identity
 from coordination.runtime.task_names import current_task_name, program_name
 
 
-def build_request(resource: Resource, options: LockOptions) -> LockRequest:
-    """Return a new request for the resource on behalf of the current thread or task."""
+def build_request(
+    resource: Resource, options: LockOptions, *, is_held_here: bool = False
+) -> LockRequest:
+    """Return a new request for the resource on behalf of the current thread or task.
+
+    With `is_held_here`, the grant stays in this process, and so may end with it.
+    """
     request_id = _request_ids.next()
     return LockRequest(
         resource=resource,
@@ -24,6 +29,7 @@ def build_request(resource: Resource, options: LockOptions) -> LockRequest:
         context=caller_context.current(),
         metadata=options.metadata,
         result_ttl_ms=RESULT_TTL_MS,
+        grace_ms=options.grace_ms if is_held_here else None,
     )
 
 

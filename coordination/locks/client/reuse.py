@@ -19,18 +19,26 @@ from coordination.locks.stores.protocol import LockStore
 
 
 def reenter(
-    store: LockStore, resource: Resource, options: LockOptions, *, is_block: bool
+    store: LockStore,
+    resource: Resource,
+    options: LockOptions,
+    *,
+    is_block: bool,
+    only_if_given_up: bool,
 ) -> Grant | None:
     """Return this thread's grant of the lock for reuse, if its release is waiting for a commit.
 
-    An exclusive grant also serves a shared request. Return None if there is no such grant.
+    An exclusive grant also serves a shared request. Return None if there is no such grant. With
+    `only_if_given_up`, a grant counts only if its last caller has called `release()`.
 
     The grant is extended to last as long as a new grant would. Raises StoreUnavailable or
     OutcomeUnknown if that extension fails.
     """
 
-    def fits(grant: Grant) -> bool:
-        request = grant.request
+    def fits(hold: Hold) -> bool:
+        if not _may_reuse(hold, only_if_given_up=only_if_given_up):
+            return False
+        request = hold.grant.request
         is_stronger = options.mode is LockMode.SHARED and request.mode is LockMode.EXCLUSIVE
         return request.limit == options.limit and (request.mode is options.mode or is_stronger)
 
@@ -46,7 +54,7 @@ def reenter(
             max_hold_ms=options.max_hold_ms,
             renewals=lease_renewer if options.renew else None,
         )
-        return grant if is_block else _BorrowedGrant(hold)
+        return grant if is_block and not grant.released else NestedGrant(grant)
     except BaseException as error:
         if hold.finish(STATEMENT):
             lease_renewer.release_later(grant)
@@ -55,13 +63,16 @@ def reenter(
         raise
 
 
-def upgradable(store: LockStore, request: LockRequest) -> Hold | None:
+def upgradable(store: LockStore, request: LockRequest, *, only_if_given_up: bool) -> Hold | None:
     """Return the hold of this thread's shared grant, if `request` would wait for it."""
     if request.mode is not LockMode.EXCLUSIVE:
         return None
-    return holds.kept_by_thread(
-        store, request.resource, lambda grant: grant.request.mode is LockMode.SHARED
-    )
+
+    def fits(hold: Hold) -> bool:
+        is_shared = hold.grant.request.mode is LockMode.SHARED
+        return is_shared and _may_reuse(hold, only_if_given_up=only_if_given_up)
+
+    return holds.kept_by_thread(store, request.resource, fits)
 
 
 def release_unused(grants: list[Grant], *, deadline_ms: int | None = None) -> None:
@@ -76,28 +87,8 @@ def unneeded(grants: list[Grant]) -> list[Grant]:
     return [hold.grant for hold in ended if hold.finish(STATEMENT)]
 
 
-class _BorrowedGrant(NestedGrant):
-    """What `acquire()` returns for a lock that the transaction already holds until its end."""
-
-    def __init__(self, hold: Hold) -> None:
-        super().__init__(hold.grant)
-        self._lender = hold
-        self._is_returned = False
-
-    @property
-    def released(self) -> bool:
-        """Whether this acquisition was released. The transaction may still hold the lock."""
-        return self._released or self._is_returned
-
-    def _give_up(self) -> None:
-        """Leave the grant to the transaction, which still needs it."""
-
-    def release_in_store(self, *, deadline_ms: int | None = None) -> None:
-        if self._is_returned:
-            raise self._not_owner_error("was already released")
-        if self._lender.finish(STATEMENT):
-            self._lender.grant.release_in_store(deadline_ms=deadline_ms)
-        self._is_returned = True
+def _may_reuse(hold: Hold, *, only_if_given_up: bool) -> bool:
+    return hold.was_given_up or not only_if_given_up
 
 
 # Async code

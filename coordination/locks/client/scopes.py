@@ -1,14 +1,17 @@
-"""One `with` statement of a lock, which attaches the lock to the transactions that it meets."""
+"""The code that runs under a lock, whose transactions the lock attaches to.
+
+That is the body of a `with` statement, or what follows `acquire()` up to `release()`.
+"""
 
 import asyncio
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from coordination.connections.django_db import guard_scopes, transaction_events
+from coordination.connections.django_db import guard_scopes, guarded_writes, transaction_events
 from coordination.exceptions import CoordinationError
-from coordination.locks.client.grant import Grant
+from coordination.locks.client.grant import UNCONFIRMED, Grant
 from coordination.locks.client.holds import LATE_REASON, STATEMENT, Hold
 from coordination.locks.client.release import arelease_grants, lost_error, release_grant
 from coordination.runtime import clock
@@ -19,30 +22,47 @@ _ABANDONING = (asyncio.CancelledError, TimeoutError, BaseExceptionGroup)
 
 
 class LockScope:
-    """Implements `guard_scopes.Scope`. Its creator must keep the holds alive until `close`."""
+    """Implements `guard_scopes.Scope`. It ends with the last reference to its grants."""
 
-    def __init__(self, holds: Sequence[Hold], *, is_enforced: bool) -> None:
+    def __init__(
+        self, grants: Sequence[Grant], *, is_enforced: bool, acquired: Hashable = None
+    ) -> None:
+        self.acquired = acquired
         self.is_abandoned = False
         self.has_failed = False
         self.anchors: Sequence[Anchor] = ()
         self.is_in_transaction = False
         """Whether async code has entered the statement inside its caller's transaction."""
-        self._is_enforced = is_enforced
+        self.is_enforced = is_enforced
         # A context must not keep a forgotten grant alive, which would go on being renewed.
-        self._references = [weakref.ref(hold) for hold in holds]
+        self._references = [weakref.ref(grant) for grant in grants]
         self._ended_holds: Sequence[Hold] | None = None
+        for grant in grants:
+            grant.acquisition.scope = self
 
     @property
     def is_open(self) -> bool:
-        # A signal handler may have interrupted `close`, but not the release.
-        return self._ended_holds is None and not all(hold.has_ended for hold in self._holds)
+        if self._ended_holds is None:
+            for reference in self._references:
+                # A signal handler may have interrupted `close`, but not the release.
+                if (grant := reference()) is not None and not grant.has_left_store:
+                    return True
+        return False
 
     @property
-    def _holds(self) -> list[Hold]:
-        return [hold for reference in self._references if (hold := reference()) is not None]
+    def grants(self) -> list[Grant]:
+        """The grants that the code still uses."""
+        return [grant for reference in self._references if (grant := reference()) is not None]
+
+    @property
+    def _holds(self) -> Sequence[Hold]:
+        if self._ended_holds is not None:
+            return self._ended_holds
+        return [Hold.of(grant) for grant in self.grants]
 
     def resume(self) -> None:
         """Guard the transactions of the current context, in which the statement's code runs."""
+        guarded_writes.install()
         guard_scopes.enter(self)
         if asyncio._get_running_loop() is None:
             self._attach_to_open_transactions()
@@ -52,11 +72,11 @@ class LockScope:
         guard_scopes.leave(self)
 
     def join_transactions(self) -> None:
-        """Attach an `async with` statement. This runs in the thread of its caller's transaction."""
+        """Attach the scope of async code. This runs in the thread of its caller's transaction."""
         connections = self._attach_to_open_transactions()
         self.is_in_transaction = bool(connections)
         for hold in self._holds:
-            _keep_until_commit(hold, connections)
+            keep_until_commit(hold, connections)
 
     def _attach_to_open_transactions(self) -> list[Any]:
         connections = guard_scopes.open_transactions()
@@ -71,18 +91,18 @@ class LockScope:
 
     def attach(self, connection: Any) -> None:
         for hold in self._holds:
-            hold.attach(connection, is_enforced=self._is_enforced)
+            hold.attach(connection, is_enforced=self.is_enforced)
 
     def refuse_if_released(self, connection: Any) -> None:
         for hold in self._holds:
-            if self._is_enforced and hold.has_ended:
+            if self.is_enforced and hold.has_ended:
                 hold.refuse_transaction(connection)
 
     def require_held(self, *, may_have_lapsed: bool) -> None:
-        for hold in self._holds if self._is_enforced else ():
+        for hold in self._holds if self.is_enforced else ():
             if hold.has_ended:
                 raise hold.refusal(LATE_REASON)
-            if reason := _certain_loss(hold) if may_have_lapsed else _known_loss(hold):
+            if reason := certain_loss(hold) if may_have_lapsed else _known_loss(hold):
                 raise hold.refusal(reason)
 
     def exit(self, *, has_failed: bool) -> None:
@@ -95,12 +115,22 @@ class LockScope:
             self.require_held(may_have_lapsed=True)
 
     def close(self, kind: type[BaseException] | None) -> None:
-        """Stop attaching. `kind` is the class of the exception that ends an `async with`."""
+        """Stop attaching. `kind` is the class of the exception that ends async code."""
         self.has_failed = kind is not None
         if kind is not None and not issubclass(kind, CoordinationError):  # such as LockTimeout
             self.is_abandoned = issubclass(kind, _ABANDONING)
         self._ended_holds = self._holds
+        for grant in self.grants:
+            grant.acquisition.scope = None
         guard_scopes.leave(self)
+
+    def remove(self, grants: Sequence[Grant], kind: type[BaseException] | None) -> None:
+        """Stop attaching these grants. With the last one, end the scope of an `acquire()`."""
+        others = [grant for grant in self.grants if grant not in grants]
+        if others or self.acquired is None:
+            self._references = [weakref.ref(grant) for grant in others]
+        else:
+            self.close(kind)
 
 
 def release_after_commit(grant: Grant) -> None:
@@ -109,9 +139,11 @@ def release_after_commit(grant: Grant) -> None:
     Raises LockLost if the lock was lost, unless a transaction of this thread is still open. Its
     commit checks the lock.
     """
+    if grant.released:
+        return
     hold = Hold.of(grant)
     connections = guard_scopes.open_transactions()
-    _keep_until_commit(hold, connections)
+    keep_until_commit(hold, connections)
     if hold.finish(STATEMENT):
         release_grant(hold.grant)
     elif not connections:
@@ -120,23 +152,24 @@ def release_after_commit(grant: Grant) -> None:
 
 async def arelease_after_commit(grants: Sequence[Grant], *, is_in_transaction: bool) -> None:
     """Async version of `release_after_commit()`. A cancellation does not stop it."""
-    holds = [Hold.of(grant) for grant in grants]
+    holds = [Hold.of(grant) for grant in grants if not grant.released]
     ended = [hold for hold in holds if hold.finish(STATEMENT)]
     kept = [hold for hold in holds if hold not in ended]
     try:
         if not is_in_transaction:
             _leave_behind(kept)
         for hold in kept:
-            if reason := _certain_loss(hold):
+            if reason := certain_loss(hold):
                 raise lost_error(hold.grant, reason)
     finally:
         if ended:
             await arelease_grants([hold.grant for hold in ended])
 
 
-def _keep_until_commit(hold: Hold, connections: Sequence[Any]) -> None:
+def keep_until_commit(hold: Hold, connections: Sequence[Any], *, is_enforced: bool = False) -> None:
+    """Keep the lock until the transactions of these connections have ended."""
     for connection in connections:
-        if guard := hold.attach(connection, is_enforced=False):
+        if guard := hold.attach(connection, is_enforced=is_enforced):
             guard.detach_among_hooks(connection)
 
 
@@ -153,17 +186,17 @@ def _known_loss(hold: Hold) -> str | None:
     return hold.grant.lost if hold.is_wanted else None
 
 
-def _certain_loss(hold: Hold) -> str | None:
+def certain_loss(hold: Hold) -> str | None:
     """Return why no commit can succeed. A lease that has lapsed is left to the commit."""
     has_lapsed = clock.monotonic() >= hold.grant.trusted_until
-    return None if has_lapsed else _known_loss(hold)
+    reason = None if has_lapsed or not hold.is_wanted else hold.grant.known_loss
+    return None if reason == UNCONFIRMED else reason
 
 
 @contextmanager
 def guarding(grant: Grant, *, is_enabled: bool = True) -> Iterator[None]:
     """Guard the transactions of a function that Concord runs under a grant."""
-    hold = Hold.of(grant)
-    scope = LockScope([hold], is_enforced=is_enabled)
+    scope = LockScope([grant], is_enforced=is_enabled)
     try:
         scope.resume()
         yield

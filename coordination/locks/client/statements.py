@@ -138,9 +138,9 @@ class WithStatements[G]:
             self._retire(own)
 
     def _open(self, acquired: G) -> LockScope:
-        holds = [Hold.of(grant) for grant in self._grants_of(acquired)]
-        scope = LockScope(holds, is_enforced=self._guard_commits)
-        statement = OpenStatement(scope, holds)
+        grants = self._grants_of(acquired)
+        scope = LockScope(grants, is_enforced=self._guard_commits)
+        statement = OpenStatement(scope, [Hold.of(grant) for grant in grants])
         try:
             scope.resume()
         except BaseException:

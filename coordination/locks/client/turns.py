@@ -81,9 +81,9 @@ class Turns:
     def _modes_of_other_tasks(self) -> set[LockMode]:
         own = caller_context.current()
         others = [grant for grant, user in self.users.items() if user != own]
-        return {each.request.mode for each in others if not each.released and each.lost is None}
+        return {each.request.mode for each in others if each.is_in_store}
 
     def _note(self, grant: Grant | None) -> Grant | None:
         if grant is not None:
-            self.users[grant] = caller_context.current()
+            self.users[grant.stored] = caller_context.current()
         return grant

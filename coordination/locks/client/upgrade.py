@@ -44,7 +44,8 @@ def _is_next(store: LockStore, request: LockRequest, shared: Grant) -> bool:
     info = store.info(request.resource)
     if all(holder.id != shared.request.id for holder in info.holders):
         shared.mark_removed()
-    shared.ensure_held()
+    if (reason := shared.lost) is not None:
+        raise shared.lost_error(reason)
     if info.waiters and info.waiters[0].id != request.id:
         raise Deadlock(
             f"{request.resource} is held with shared=True by this transaction, and "
@@ -59,7 +60,7 @@ def _is_next(store: LockStore, request: LockRequest, shared: Grant) -> bool:
 def _swap(store: LockStore, request: LockRequest, shared: Grant) -> AcquiredLease:
     started = clock.monotonic()
     try:
-        shared.release()
+        shared.release_in_store()
         reply, sent_at = acquisition.send_acquire(
             store, request, acquisition.WAITER_TTL_MS, store.deadline_ms
         )
@@ -67,6 +68,5 @@ def _swap(store: LockStore, request: LockRequest, shared: Grant) -> AcquiredLeas
             return AcquiredLease(reply, sent_at)
         raise shared.lost_error("it was not handed over in time to become exclusive")
     except BaseException:
-        shared.use.is_given_up = False  # the transaction still needs it
         shared.mark_lost("it ended while it was to become exclusive")
         raise

@@ -7,6 +7,7 @@ import inspect
 import logging
 import time
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -26,8 +27,10 @@ from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
 )
+from coordination.locks.client import explicit_calls
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.lease_renewal import lease_renewer
+from coordination.locks.client.options import grace_for
 from coordination.locks.client.scopes import guarding, release_after_commit
 from coordination.locks.continuations import repository
 from coordination.locks.continuations.tables import Continuation
@@ -116,6 +119,8 @@ def _renew_grant(row: Continuation) -> Grant | None:
     Return the task's grant, or None if the lease was already lost.
     """
     store, request = lock_store(row.store), row.request()
+    if row.form != ContinuationForm.THEN:  # whose grant goes on to another process
+        request = replace(request, grace_ms=grace_for(request.ttl_ms))
     sent_at = clock.monotonic()
     (held,) = store.renew([request])
     if isinstance(held, CoordinationError):
@@ -129,6 +134,7 @@ def _renew_grant(row: Continuation) -> Grant | None:
         waited=0.0,
         max_hold_ms=None,
         renewals=lease_renewer,
+        releaser=explicit_calls,
     )
     lease_renewer.start_renewing(grant)
     return grant

@@ -51,6 +51,8 @@ class LockRequest:
     """The caller's metadata, encoded as JSON."""
     result_ttl_ms: int
     """How long the store remembers the result of this request."""
+    grace_ms: int | None = None
+    """If set, the grant ends once this process has no connection and has been silent so long."""
 
     @property
     def name(self) -> str:
@@ -73,6 +75,8 @@ class Granted:
     """The time after which the lease cannot be renewed, if an operator has revoked the lock."""
     index: int = 0
     """For a barrier, the party's index from 0 within the group that passed together."""
+    presence: str | None = None
+    """How the store knows this process, if it has accepted the request's `grace_ms`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -117,3 +117,21 @@ class LockStore(Protocol):
 
         Return None if the waiter must call `acquire()` to get the lease.
         """
+
+
+class PresenceStore(LockStore, Protocol):
+    """A lock store that can tell whether a holder's process still has a connection.
+
+    It ends a grant with `grace_ms` early if a caller wants the lock, the process has no connection,
+    and `grace_ms` has passed since the grant, its last renewal, and the last `report_alive()`. A
+    restart of the server ends every connection, so after it the lease applies until that renewal
+    or report.
+    """
+
+    def report_alive(
+        self, requests: Sequence[LockRequest], *, deadline_ms: int
+    ) -> Sequence[str | None]:
+        """Restart the grace period of these grants, in one round trip that changes no lock.
+
+        Return a `Granted.presence` for each. The report counts only for a grant with that value.
+        """

@@ -62,7 +62,9 @@ class LockClaim(models.Model):
     context = models.TextField()
     metadata = models.TextField()
     channel = models.TextField()
-    """The NOTIFY channel on which the waiter's process listens for handovers."""
+    """The NOTIFY channel on which the waiter's process listens. It also identifies that process."""
+    alive_until_us = models.BigIntegerField(null=True)
+    """If set, the grant may end from this time, once its process is silent and has no session."""
 
     class Meta:
         db_table = "concord_lock_claim"

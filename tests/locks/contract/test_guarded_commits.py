@@ -4,7 +4,6 @@ from contextlib import suppress
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
-from django.contrib.auth.models import Group
 from django.db import DatabaseError, transaction
 from django.db.transaction import atomic
 
@@ -13,36 +12,18 @@ from coordination import (
     InvalidArgument,
     LockLost,
     LockTimeout,
-    NotOwner,
     election,
     lock,
     locked,
     multilock,
     semaphore,
 )
+from tests.support.locks.guarded_rows import lose, rows, write
 from tests.support.locks.store_requests import held
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
-
-
-def write(name="row"):
-    Group.objects.create(name=name)
-
-
-def rows():
-    return sorted(Group.objects.filter(name__startswith="row").values_list("name", flat=True))
-
-
-def lose(grant):
-    """Take the lock away, and let its holder notice."""
-    grant = getattr(grant, "grants", [grant])[-1]
-    lock.force_release(
-        grant.name, using=grant.store, kind=grant.resource.kind, actor="ada", reason="a test"
-    )
-    with pytest.raises(LockLost):
-        grant.renew()
 
 
 @pytest.fixture(params=["lock", "reentrant", "multilock", "semaphore"])
@@ -98,24 +79,12 @@ def test_lock_of_a_savepoint_that_was_rolled_back_guards_nothing(made):
 
 
 @pytest.mark.sample(1, of="using")
-def test_acquired_released_and_opted_out_grants_guard_nothing(made):
-    grant = held(made().acquire())
-    with atomic():
-        write("row 1")
-        lose(grant)
-    with made() as grant, atomic():
-        write("row 2")
-        grant.release()
-    with suppress(LockLost), made() as grant, atomic():
-        write("row 3")
-        lose(grant)
-        with pytest.raises(NotOwner):
-            grant.release()
+def test_opted_out_lock_guards_nothing(made):
     with atomic(), made(guard_commits=False) as grant:
-        write("row 4")
+        write()
         lose(grant)
 
-    assert rows() == ["row 1", "row 2", "row 3", "row 4"]
+    assert rows() == ["row"]
 
 
 @pytest.mark.sample(1, of="using")
@@ -237,7 +206,7 @@ def test_shared_lock_becomes_exclusive_until_the_commit(made):
 
 
 def test_upgrade_waits_for_other_shared_holders(made, threads):
-    other = held(made(shared=True).acquire())
+    other = threads.submit(made(shared=True).acquire).result()
     with atomic():
         with made(shared=True):
             write()

@@ -37,7 +37,7 @@ FACTORS = {
     "name": list(CONTEXTS),
     "placement": ["outside", "inside"],
     "situation": ["kept", "before", "during", "checks", "after", "lapsed"],
-    "form": ["lock", "locked", "multilock", "semaphore", "twice", "siblings", "given"],
+    "form": ["lock", "locked", "multilock", "semaphore", "acquired", "twice", "siblings", "given"],
     "databases": ["one", "two"],
     "pooler": ["direct", "pooled"],
 }
@@ -86,7 +86,7 @@ class Cell:
             return ["given"]
         if self.is_outside and context.is_lazy:
             return ["locked"]  # a `with` statement would end before the response is read
-        forms = ["lock", "locked", "multilock", "semaphore"]
+        forms = ["lock", "locked", "multilock", "semaphore", "acquired"]
         if not self.is_outside and context.is_async_inside:
             return [*forms, "twice", "siblings"]
         return forms if self.is_outside or not context.has_hooks else [*forms, "twice"]
@@ -175,7 +175,7 @@ def core_cells():
         is_inside = context.step or not context.has_outside or not context.has_hooks
         placement = "inside" if is_inside else "outside"
         situation = "kept" if context.abandoned_by else "before"
-        cells.setdefault(name, Cell(name, placement, situation, FACTORS["form"][index % 4]))
+        cells.setdefault(name, Cell(name, placement, situation, FACTORS["form"][index % 5]))
     return list(cells.values())
 
 

@@ -5,6 +5,7 @@ No constraint protects the numbers, so two holders that overlap commit the same 
 
 import asyncio
 import secrets
+import sys
 import threading
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -15,6 +16,7 @@ from django.db.transaction import atomic, on_commit
 
 from coordination import (
     LockLost,
+    NotOwner,
     distributed_atomic,
     election,
     lock,
@@ -182,6 +184,13 @@ class Holder(Program):
             return watched()
         if self.form == "locked":
             return locked(self.name, **self.options)(watched)()
+        if self.form == "acquired":
+            grant = self._lock().acquire()
+            try:
+                return watched()
+            finally:
+                with _reporting_the_loss():
+                    grant.release()
         if self.form == "twice":
             with self._lock():
                 pass
@@ -197,6 +206,13 @@ class Holder(Program):
             return await locked(self.name, **self.options)(watched)()
         if self.form == "siblings":
             return await self._ahold_after_sibling(watched)
+        if self.form == "acquired":
+            grant = await self._lock().aacquire()
+            try:
+                return await watched()
+            finally:
+                with _reporting_the_loss():
+                    await grant.arelease()
         if self.form == "twice":
             async with self._lock():
                 pass
@@ -241,6 +257,17 @@ class Holder(Program):
         grant.update_lease(used_up, sent_at=clock.monotonic())
         assert grant.lost
         self.note("lapsed")
+
+
+@contextmanager
+def _reporting_the_loss():
+    """Give a `release()` in a `finally` clause the errors of a `with` statement's end."""
+    has_failed = sys.exception() is not None
+    try:
+        yield
+    except NotOwner as error:
+        if not has_failed:
+            raise LockLost(str(error)) from error
 
 
 class Rival:

@@ -30,6 +30,8 @@
 --   floor      the lower bound for the fencing tokens of locks that have no row
 --   party      one of the callers that wait at a barrier; `place` is its index in the group
 --   r          the locked row. Helpers change this copy, and concord_lock_save writes it back.
+--   process    the id of a caller's process, which is also its NOTIFY channel
+--   gone       a holder that has outlived its grace period, and whose process has no session
 --   p_node     "<store alias> <node name>" of the caller
 --   p_kept_ms  how long a result is saved
 --   p_stay_ms  how long a waiter stays queued without a heartbeat
@@ -40,7 +42,8 @@
 
 
 -- Acquire the lock, join its wait queue, or poll an earlier request with the same id. With
--- p_stay_ms = 0, the request does not queue. p_patience_ms is the caller's timeout.
+-- p_stay_ms = 0, the request does not queue. p_patience_ms is the caller's timeout. A third word
+-- in p_node is the grace period in ms. The arguments stay as they are for `migrate` under a lock.
 -- Called by LockStore.acquire().
 --
 -- Returns the answer 'held' with the lease, or else 'waiting' or 'busy' (not queued) with the time
@@ -65,10 +68,19 @@ DECLARE
     v_new boolean;
     v_parties int;
     v_exclusive boolean;
+    v_grace_ms bigint := nullif(split_part(p_node, ' ', 3), '')::bigint;
+    v_alive_until bigint;
 BEGIN
     IF clock_timestamp() > statement_timestamp() + p_patience_ms * interval '1 millisecond' THEN
         -- The caller timed out while this call waited for the row, so it must not get the lock.
         RAISE EXCEPTION 'the row of % came too late', p_name USING ERRCODE = 'CL002';
+    END IF;
+    -- Behind a pooler, a session says nothing about the process.
+    IF v_grace_ms IS NOT NULL AND current_setting('concord.is_direct', true) = 'on' THEN
+        v_alive_until := v_now + v_grace_ms * 1000;
+        IF current_setting('concord.process', true) IS DISTINCT FROM p_channel THEN
+            PERFORM concord_lock_attend(p_channel, v_grace_ms);
+        END IF;
     END IF;
     -- Find this request's claim. An expired one is removed, unless this call extends its wait.
     IF r.sole IS DISTINCT FROM '' THEN
@@ -92,18 +104,24 @@ BEGIN
     IF r.sole = '' AND p_mode <> 'party' THEN
         r.token := greatest(v_now, r.token + 1);
         INSERT INTO concord_lock_claim AS c (lock_id, call, position, mode, capacity, state, token,
-            since_us, until_us, place, owner, context, metadata, channel)
+            since_us, until_us, place, owner, context, metadata, channel, alive_until_us)
         VALUES (r.id, p_call, r.version + 1, p_mode, p_capacity, 'held', r.token, v_now,
-            v_now + p_ttl_ms * 1000, 0, p_owner, p_context, p_metadata, '') RETURNING c.* INTO mine;
+            v_now + p_ttl_ms * 1000, 0, p_owner, p_context, p_metadata, p_channel, v_alive_until)
+        RETURNING c.* INTO mine;
         r := concord_lock_tell(r, 'lock.granted', p_node, concord_lock_holding(mine));
         PERFORM concord_lock_save(r, p_call, mine.until_us);
     ELSIF mine.state = 'handed' THEN
         -- This call confirms the handover, so the full lease starts now.
-        UPDATE concord_lock_claim c SET state = 'held', until_us = v_now + p_ttl_ms * 1000
+        UPDATE concord_lock_claim c SET state = 'held', until_us = v_now + p_ttl_ms * 1000,
+            channel = p_channel, alive_until_us = v_alive_until
         WHERE c.lock_id = r.id AND c.call = p_call RETURNING c.* INTO mine;
         r := concord_lock_tell(r, 'lock.granted', p_node, concord_lock_holding(mine));
         PERFORM concord_lock_save(r, NULL, v_now);
-    ELSIF mine.state IS DISTINCT FROM 'held' THEN
+    ELSIF mine.state = 'held' THEN
+        -- The caller counts the grace period from this retry.
+        UPDATE concord_lock_claim c SET alive_until_us = v_alive_until
+        WHERE c.lock_id = r.id AND c.call = p_call AND c.alive_until_us IS NOT NULL;
+    ELSE
         -- The request is new, and the lock is in use or a barrier; or the request is waiting.
         IF v_new AND p_mode = 'party' THEN
             SELECT c.capacity INTO v_parties FROM concord_lock_claim c
@@ -123,15 +141,20 @@ BEGIN
             UPDATE concord_lock_claim c SET until_us = v_now + p_stay_ms * 1000, channel = p_channel
             WHERE c.lock_id = r.id AND c.call = p_call;
         END IF;
-        SELECT c.mode = 'exclusive' AND c.until_us > v_now, c.until_us INTO v_exclusive, until_us
+        SELECT c.mode = 'exclusive', least(c.until_us, c.alive_until_us) INTO v_exclusive, until_us
         FROM concord_lock_claim c
         WHERE c.lock_id = r.id AND c.token IS NOT NULL ORDER BY c.token LIMIT 1;
         -- Nothing can change behind a live exclusive holder.
-        IF v_exclusive IS NOT TRUE THEN
+        IF (v_exclusive AND until_us > v_now) IS NOT TRUE THEN
+            r := concord_lock_drop_gone(r, v_now, p_node);
             r := concord_lock_serve(r, v_now, p_call, p_ttl_ms, p_node);
             SELECT * INTO mine FROM concord_lock_claim c WHERE c.lock_id = r.id AND c.call = p_call;
-            SELECT min(h.until_us) INTO until_us FROM (SELECT c.until_us FROM concord_lock_claim c
-                WHERE c.lock_id = r.id AND c.token IS NOT NULL ORDER BY c.token) h;
+            IF mine.state = 'held' THEN
+                UPDATE concord_lock_claim c SET alive_until_us = v_alive_until
+                WHERE c.lock_id = r.id AND c.call = p_call AND v_alive_until IS NOT NULL;
+            ELSE
+                until_us := concord_lock_first_end(r.id, v_now);
+            END IF;
         END IF;
         -- A request that does not wait was queued only to find out whether it could be granted.
         IF v_new AND mine.state = 'waiting' AND p_stay_ms = 0 THEN
@@ -225,7 +248,8 @@ BEGIN
 END $$;
 
 
--- Restart the leases that are still held. p_requests is [{n, kind, name, call, ttl_ms}].
+-- Restart the leases that are still held. p_requests is
+-- [{n, kind, name, call, ttl_ms, grace_ms, process}].
 -- Called by LockStore.renew().
 --
 -- Returns a row for each lease that is held, with the request's `n`. The other leases are lost.
@@ -240,9 +264,11 @@ DECLARE
     c concord_lock_claim;
     x record;
     v_version bigint;
+    v_process text;
+    v_grace_ms bigint;
 BEGIN
-    FOR x IN SELECT * FROM jsonb_to_recordset(p_requests) AS
-        q(n int, kind text, name text, call text, ttl_ms bigint) ORDER BY q.kind, q.name, q.n LOOP
+    FOR x IN SELECT * FROM jsonb_to_recordset(p_requests) AS q(n int, kind text, name text,
+        call text, ttl_ms bigint, grace_ms bigint, process text) ORDER BY q.kind, q.name, q.n LOOP
         SELECT * INTO r FROM concord_lock l
             WHERE l.kind = x.kind AND l.name = x.name FOR NO KEY UPDATE;
         CONTINUE WHEN NOT FOUND;
@@ -257,21 +283,45 @@ BEGIN
             WHERE y.lock_id = r.id AND y.call = x.call AND y.state <> 'waiting'
                 AND y.until_us > now_us;
         IF FOUND THEN
+            c.alive_until_us := NULL;
+            IF x.grace_ms IS NOT NULL AND current_setting('concord.is_direct', true) = 'on' THEN
+                c.alive_until_us := now_us + x.grace_ms * 1000;
+                c.channel := x.process;
+                v_process := x.process;
+                v_grace_ms := x.grace_ms;
+            END IF;
             IF c.revoked_at_us IS NULL OR now_us < c.revoked_at_us THEN
                 -- Never shorten a lease, because the holder may not receive this reply.
                 c.until_us := greatest(c.until_us,
                     least(now_us + x.ttl_ms * 1000, c.revoked_at_us));
-                UPDATE concord_lock_claim y SET until_us = c.until_us
-                    WHERE y.lock_id = r.id AND y.call = x.call;
                 r := concord_lock_tell(r, 'lock.renewed', p_node,
                     jsonb_build_object('id', x.call, 'token', c.token, 'owner', c.owner,
                         'until', c.until_us));
             END IF;
+            UPDATE concord_lock_claim y
+                SET until_us = c.until_us, channel = c.channel, alive_until_us = c.alive_until_us
+                WHERE y.lock_id = r.id AND y.call = x.call;
             RETURN QUERY SELECT x.n, c.token, c.since_us, c.until_us, now_us, c.revoked_at_us,
                 c.place;
         END IF;
         PERFORM concord_lock_settle(r, now_us);
     END LOOP;
+    -- Last, so that no other call of the process waits for its row while this one waits for a lock.
+    IF v_process IS NOT NULL THEN
+        PERFORM concord_lock_attend(v_process, v_grace_ms);
+    END IF;
+END $$;
+
+
+-- Restart the grace period of all grants of a process.
+-- Called by PresenceStore.report_alive().
+CREATE OR REPLACE FUNCTION concord_lock_report_alive(p_process text, p_grace_ms bigint)
+RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM concord_lock_attend(p_process, p_grace_ms);
+    UPDATE concord_lock_process p
+        SET alive_until_us = greatest(p.alive_until_us, concord_now_us() + p_grace_ms * 1000)
+    WHERE p.id = p_process AND p.server_start = pg_postmaster_start_time();
 END $$;
 
 
@@ -313,16 +363,15 @@ BEGIN
                 AND x.state = 'waiting' FOR NO KEY UPDATE SKIP LOCKED))
     )
     SELECT q.id, least(
-        (SELECT min(h.until_us) FROM (SELECT c.until_us FROM concord_lock_claim c
-            WHERE c.lock_id = q.id AND c.token IS NOT NULL ORDER BY c.token) h),
+        concord_lock_first_end(q.id, v_now),
         (SELECT c.until_us FROM concord_lock_claim c
             WHERE c.lock_id = q.id AND c.token IS NULL ORDER BY c.position LIMIT 1)
     ), v_now, q.others FROM queues q ORDER BY q.n;
 END $$;
 
 
--- Remove the expired claims that block these locks, and hand the locks to their next waiters. A
--- lock whose row is locked is skipped; the next heartbeat reports it again if necessary.
+-- Remove the expired and gone claims that block these locks, and hand the locks to their next
+-- waiters. A lock whose row is locked is skipped; the next heartbeat reports it again if necessary.
 -- Called by LockStore.heartbeat() after concord_lock_heartbeat has reported an expiry.
 CREATE OR REPLACE FUNCTION concord_lock_expire(p_locks bigint[], p_node text) RETURNS void
 LANGUAGE plpgsql
@@ -336,6 +385,7 @@ BEGIN
     FOR r IN SELECT * FROM concord_lock l WHERE l.id = ANY (p_locks)
         FOR NO KEY UPDATE SKIP LOCKED LOOP
         v_now := concord_now_us();
+        r := concord_lock_drop_gone(r, v_now, p_node);
         r := concord_lock_serve(r, v_now, NULL, 0, p_node);
         PERFORM concord_lock_settle(r, v_now);
     END LOOP;
@@ -712,6 +762,112 @@ BEGIN
             UPDATE concord_lock_floor f SET token = v_token WHERE f.id = 1;
         END IF;
     END LOOP;
+END $$;
+
+
+-- --- Processes -----------------------------------------------------------------------------------
+
+
+-- Mark this session as one of the process's, with an advisory lock that ends with the session. The
+-- process gets a row if it has none since the server's start. Rows of ended processes are deleted.
+-- Called by concord_lock_acquire, concord_lock_renew and concord_lock_report_alive.
+CREATE OR REPLACE FUNCTION concord_lock_attend(p_process text, p_grace_ms bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('concord.is_direct', true) IS DISTINCT FROM 'on'
+        OR current_setting('concord.process', true) = p_process THEN
+        RETURN;
+    END IF;
+    PERFORM pg_advisory_lock_shared(hashtextextended(p_process, 0));
+    PERFORM set_config('concord.process', p_process, false);
+    INSERT INTO concord_lock_process (id, server_start, alive_until_us)
+    VALUES (p_process, pg_postmaster_start_time(), concord_now_us() + p_grace_ms * 1000)
+    ON CONFLICT DO NOTHING;
+    IF FOUND THEN
+        DELETE FROM concord_lock_process p WHERE p.ctid = ANY (ARRAY(
+            SELECT x.ctid FROM concord_lock_process x
+            WHERE x.alive_until_us < (SELECT concord_now_us() - 60000000)
+                AND x.id NOT IN (SELECT c.channel FROM concord_lock_claim c)
+                AND hashtextextended(x.id, 0) NOT IN (SELECT unnest(concord_lock_attending()))
+            LIMIT 100 FOR UPDATE SKIP LOCKED));
+    END IF;
+END $$;
+
+
+-- Return the advisory locks that concord_lock_attend can have taken. Reading them is slow.
+-- Called by the functions of this section, only about processes that are silent.
+CREATE OR REPLACE FUNCTION concord_lock_attending() RETURNS bigint[] LANGUAGE sql AS $$
+    SELECT ARRAY(SELECT (l.classid::bigint << 32) | l.objid::bigint FROM pg_locks l
+        WHERE l.locktype = 'advisory' AND l.objsubid = 1 AND l.mode = 'ShareLock')
+$$;
+
+
+-- Return from when a holder can be removed: the end of its grace period, unless its process has
+-- outlived that with a session, or else the end of its lease. A restart ends all sessions, and a
+-- crash or failover empties the table, so only a row from since then counts.
+-- Called by concord_lock_first_end and concord_lock_drop_gone.
+CREATE OR REPLACE FUNCTION concord_lock_end(c concord_lock_claim, p_now bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    v_end bigint := c.alive_until_us;
+BEGIN
+    IF v_end <= p_now AND c.until_us > p_now THEN
+        SELECT greatest(v_end, p.alive_until_us) INTO v_end FROM concord_lock_process p
+        WHERE p.id = c.channel AND p.server_start = pg_postmaster_start_time();
+        IF v_end <= p_now THEN
+            IF hashtextextended(c.channel, 0) = ANY (concord_lock_attending()) THEN
+                v_end := NULL;
+            END IF;
+        END IF;
+    END IF;
+    RETURN least(c.until_us, v_end);
+END $$;
+
+
+-- Return from when the first of a lock's holders can be removed, or NULL if it has none.
+-- Called by concord_lock_acquire and concord_lock_heartbeat.
+CREATE OR REPLACE FUNCTION concord_lock_first_end(p_lock bigint, p_now bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (SELECT min(h.end_us) FROM (
+        SELECT CASE WHEN c.alive_until_us <= p_now THEN concord_lock_end(c, p_now)
+            ELSE least(c.until_us, c.alive_until_us) END AS end_us
+        FROM concord_lock_claim c
+        WHERE c.lock_id = p_lock AND c.token IS NOT NULL ORDER BY c.token) h);
+END $$;
+
+
+-- Remove a lock's holders that are gone, apart from pinned ones. Waiters may have died with them,
+-- and each would cost the time of a handover. So also remove those that have no session and have
+-- sent no heartbeat for 1.5 s of their 8 s. One that is alive joins the queue again.
+-- Called by concord_lock_acquire and concord_lock_expire.
+CREATE OR REPLACE FUNCTION concord_lock_drop_gone(INOUT r concord_lock, p_now bigint, p_node text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    c concord_lock_claim;
+    v_version bigint := r.version;
+BEGIN
+    FOR c IN SELECT * FROM concord_lock_claim x WHERE x.lock_id = r.id AND x.token IS NOT NULL
+        AND x.alive_until_us <= p_now AND x.until_us > p_now ORDER BY x.token LOOP
+        CONTINUE WHEN concord_lock_end(c, p_now) > p_now;
+        PERFORM FROM concord_lock_claim x
+            WHERE x.lock_id = r.id AND x.call = c.call FOR UPDATE SKIP LOCKED;
+        CONTINUE WHEN NOT FOUND;
+        DELETE FROM concord_lock_claim x WHERE x.lock_id = r.id AND x.call = c.call;
+        PERFORM concord_lock_remember(r.id, c.call, 'lost', p_now + 20000000);
+        r := concord_lock_tell(r, 'lock.expired', p_node, jsonb_build_object('id', c.call,
+            'token', c.token, 'owner', c.owner, 'state', c.state, 'reason', 'disconnected'));
+    END LOOP;
+    IF r.version > v_version THEN
+        FOR c IN DELETE FROM concord_lock_claim x
+            WHERE x.lock_id = r.id AND x.token IS NULL AND x.until_us <= p_now + 6500000
+                AND x.since_us <= p_now - 1500000
+                AND hashtextextended(x.channel, 0) NOT IN (SELECT unnest(concord_lock_attending()))
+            RETURNING x.* LOOP
+            r := concord_lock_tell(r, 'lock.gave_up', p_node,
+                jsonb_build_object('id', c.call, 'owner', c.owner));
+        END LOOP;
+    END IF;
 END $$;
 
 

@@ -62,13 +62,14 @@ EXPIRED_RETRY_MS = 50
 NO_LISTEN_POLL_MS = 500
 """The time between heartbeats while LISTEN is not delivering notifications."""
 
-# Each reply that can start a grant says how to pin it. A project may run `migrate` under a lock, so
-# the function that pins may not exist yet.
-_PINNING = """
-to_regproc('concord_lock_pin') IS NOT NULL, current_setting('role'),
-current_setting('search_path')"""
+# Each reply that can start a grant says how to pin it, and whether the server can notice the end of
+# this process. A project may run `migrate` under a lock, so those functions may not exist yet.
+_SESSION = """
+to_regproc('concord_lock_pin') IS NOT NULL, current_setting('role'), current_setting('search_path'),
+to_regproc('concord_lock_attend') IS NOT NULL AND current_setting('concord.is_direct', true) = 'on'
+"""
 ACQUIRE = f"""
-SELECT {_PINNING}, *
+SELECT {_SESSION}, *
 FROM concord_lock_acquire(
     p_kind => %(kind)s, p_name => %(name)s, p_call => %(call)s, p_mode => %(mode)s,
     p_capacity => %(limit)s, p_ttl_ms => %(ttl_ms)s, p_stay_ms => %(waiter_ttl_ms)s,
@@ -78,7 +79,8 @@ RELEASE = """
 SELECT concord_lock_release(
     p_kind => %(kind)s, p_name => %(name)s, p_call => %(call)s, p_kept_ms => %(result_ttl_ms)s,
     p_said => %(details)s, p_node => %(node)s)"""
-RENEW = f"SELECT {_PINNING}, * FROM concord_lock_renew(%s,%s)"  # noqa: S608
+RENEW = f"SELECT {_SESSION}, * FROM concord_lock_renew(%s,%s)"  # noqa: S608
+REPORT_ALIVE = "SELECT concord_lock_report_alive(%s,%s)"
 HEARTBEAT = "SELECT * FROM concord_lock_heartbeat(%s,%s)"
 SERVE = "SELECT concord_lock_expire(%s,%s)"
 FORCE = """
@@ -111,7 +113,7 @@ ORDER BY l.kind, l.name, c.token, c.position"""  # noqa: S608
 
 
 class PostgresLocks:
-    """Implements `LockStore` for a PostgreSQL database."""
+    """Implements `PresenceStore` for a PostgreSQL database."""
 
     joins_max = OPEN_MAX // 2
     """New requests leave half of the pool's connections to holders and waiters."""
@@ -145,7 +147,7 @@ class PostgresLocks:
             "context": request.context,
             "metadata": storable_json(request.metadata),
             "channel": self._listener.channel,
-            "node": self._node,
+            "node": self._node if request.grace_ms is None else f"{self._node} {request.grace_ms}",
         }
         try:
             (row,) = self._run(ACQUIRE, params, deadline_ms=deadline_ms)
@@ -162,21 +164,21 @@ class PostgresLocks:
                 name=request.name,
                 store=self.alias,
             ) from error
-        status, *rest, position = self._without_pinning(row)
+        presence, status, *lease = self._without_session(row)
         if status == "held":
-            return _parse_lease((*rest, position))
-        _, _, until, now, _ = rest
+            return _parse_lease(lease, request, presence)
+        _, _, until, now, _, _ = lease
         if until is not None and until <= now:
             self._report_pin()
         return Blocked(
             position=1 if status == "waiting" else None, retry_after_ms=self._retry_ms(until, now)
         )
 
-    def _without_pinning(self, row: Row) -> Row:
-        """Note the columns of `_PINNING`, and return the others."""
-        can_pin, role, search_path = row[:3]
+    def _without_session(self, row: Row) -> Row:
+        """Note the columns of `_SESSION`. Return the process's presence, and the other columns."""
+        can_pin, role, search_path, is_present = row[:4]
         self.pinning_session = StoreSession(self._using, role, search_path) if can_pin else None
-        return row[3:]
+        return (self._listener.channel if is_present else None, *row[4:])
 
     def _report_pin(self) -> None:
         """Have an abandoned commit finished, in case that is what keeps an expired lease."""
@@ -235,14 +237,27 @@ class PostgresLocks:
                 "name": each.name,
                 "call": each.id,
                 "ttl_ms": each.ttl_ms,
+                "grace_ms": each.grace_ms,
+                "process": self._listener.channel,
             }
             for number, each in enumerate(requests)
         ]
         rows = self._run(
             RENEW, (json.dumps(renewals), self._node), deadline_ms=deadline_ms, urgent=True
         )
-        held = {row[0]: _parse_lease(row[1:]) for row in map(self._without_pinning, rows)}
+        held = {
+            number: _parse_lease(lease, requests[number], presence)
+            for presence, number, *lease in map(self._without_session, rows)
+        }
         return [held.get(number) for number in range(len(requests))]
+
+    def report_alive(
+        self, requests: Sequence[LockRequest], *, deadline_ms: int
+    ) -> list[str | None]:
+        process = self._listener.channel
+        grace_ms = max(each.grace_ms or 0 for each in requests)
+        self._run(REPORT_ALIVE, (process, grace_ms), deadline_ms=deadline_ms, urgent=True)
+        return [process] * len(requests)
 
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
@@ -322,8 +337,8 @@ class PostgresLocks:
         )
 
 
-def _parse_lease(row: Row) -> Granted:
-    token, since, until, now, revoked, position = row
+def _parse_lease(columns: Sequence[Any], request: LockRequest, presence: str | None) -> Granted:
+    token, since, until, now, revoked, position = columns
     return Granted(
         token=token,
         since_us=since,
@@ -331,6 +346,7 @@ def _parse_lease(row: Row) -> Granted:
         now_us=now,
         revoked_at_us=revoked,
         index=position,
+        presence=None if request.grace_ms is None else presence,
     )
 
 

@@ -8,6 +8,8 @@
 --     ARGV[9]  result_ttl  how long the result is remembered, in ms
 --     ARGV[10] channel     Pub/Sub channel of the caller's process
 --     ARGV[11] requester   JSON for the history
+--     ARGV[12] grace       optional: the grace period, in ms
+--     ARGV[13] presence    with it, the caller's presence on this server
 --
 -- Returns one of:
 --
@@ -18,6 +20,7 @@
 --     {'parties', limit}   the barrier's waiters passed another number; nothing was changed
 --#include prelude.lua
 local id, mode, ttl, waiter_ttl = ARGV[4], ARGV[5], tonumber(ARGV[7]), tonumber(ARGV[8])
+local holder_channel = ARGV[12] and text(now + ARGV[12] * 1000) .. ' ' .. ARGV[13] or ARGV[10]
 
 -- Fast path for a new request on a free lock. It comes before the shared functions, because
 -- defining them takes longer than this whole path.
@@ -28,18 +31,19 @@ if mode ~= 'party' and not op_id_result and redis.call('EXISTS', HELD, QUEUE, RE
     local since, ends = NOW, text(now + ttl * 1000)
     local token = emit('lock.granted', id, '', claim_json(mode, ARGV[6], ends, ARGV[11]))
     redis.call('HSET', HELD, id,
-        pack('held', mode, ARGV[6], token, since, ends, ARGV[7], '', '0', ARGV[10], ARGV[11]))
+        pack('held', mode, ARGV[6], token, since, ends, ARGV[7], '', '0', holder_channel, ARGV[11]))
     redis.call('PEXPIRE', HELD, text(ttl + ABANDONED_MS))
     -- If the lease outlasts the result TTL, the lease itself identifies a retry.
     if tonumber(ARGV[9]) > ttl then save_result(token, ARGV[9]) end
     return granted_reply(token, since, ends, '', '0')
 end
 
+--#include exclusive_holder.lua
+
 -- Fast path for a new request that queues behind one exclusive holder.
 if mode ~= 'party' and waiter_ttl > 0 then
     local all = redis.call('HGETALL', HELD)
-    local ends = all[1] and not all[3] and all[1] ~= id
-        and tonumber(string.match(all[2], '^%a+\nexclusive\n%d+\n%d+\n%d+\n(%d+)\n'))
+    local ends = all[1] and not all[3] and all[1] ~= id and excludes_until(all[2])
     if ends and ends > now and not op_id_result and redis.call('EXISTS', RESULT) == 0 then
         local waiter_ends = text(now + waiter_ttl * 1000)
         local packed = pack('waiting', mode, ARGV[6], '0', NOW, waiter_ends, ARGV[7], '', '0',
@@ -61,15 +65,21 @@ if mode ~= 'party' and waiter_ttl > 0 then
 end
 
 --#include wait_queue.lua
+--#include gone_holders.lua
 
 -- Polling confirms a handover, so the full lease starts now.
 local function held(record)
     if record.state == 'handed' then
         record.state = 'held'
         record.ends = text(now + ttl * 1000)
+        record.channel = holder_channel
         redis.call('HSET', HELD, id, packed(record))
         save_result(record.token, ARGV[9])
         emit('lock.granted', id, record.token, record_json(record))
+    elseif record.channel ~= holder_channel and string.match(record.channel, '^%d+ ') then
+        -- The caller counts the grace period from this retry.
+        record.channel = holder_channel
+        redis.call('HSET', HELD, id, packed(record))
     end
     return granted_reply(record.token, record.since, record.ends, record.revoke, record.index)
 end
@@ -83,7 +93,7 @@ if own and tonumber(own.ends) > now then
     return reply
 end
 
-local current, count = holders()
+local current, count = live_holders()
 local function granted()
     local reply = held(current[id])
     set_key_expiry(current)
@@ -108,6 +118,7 @@ local record = {
 }
 count = redis.call('HLEN', HELD)
 if mode ~= 'party' and redis.call('EXISTS', QUEUE) == 0 and compatible(record, current, count) then
+    record.channel = holder_channel
     current[id] = grant(id, record, 'held', ttl)
     save_result(record.token, ARGV[9])
     return granted()

@@ -22,13 +22,16 @@ remains of that lease, the waiter asks Redis for the lock instead.
 class RedisConfirmation:
     """A waiter's call to confirm a lock that was handed to it. The reply has not been read yet."""
 
-    def __init__(self, pending_reply: PendingScript, *, sent_at: float) -> None:
+    def __init__(
+        self, pending_reply: PendingScript, *, sent_at: float, presence: str | None
+    ) -> None:
         """Wrap the unread reply to the renewal that confirms a lock handed to this waiter.
 
         `sent_at` is the monotonic time, measured just before the renewal was sent.
         """
         self._pending_reply = pending_reply
         self._sent_at = sent_at
+        self._presence = presence
 
     def read(self, *, timeout_s: float) -> AcquiredLease | None:
         """Read the reply to the renewal that confirms a lock handed to this waiter.
@@ -36,11 +39,13 @@ class RedisConfirmation:
         Return the lease, now at its full TTL, or None if the reply does not arrive within
         `timeout_s` or contains no lease.
         """
-        held = parse_lease(self._pending_reply.reply(timeout_s))
+        held = parse_lease(self._pending_reply.reply(timeout_s), self._presence)
         return None if held is None else AcquiredLease(held, self._sent_at)
 
 
-def parse_handover(message: bytes, last_poll: LastPoll, *, now: float) -> AcquiredLease | None:
+def parse_handover(
+    message: bytes, last_poll: LastPoll, *, now: float, presence: str | None = None
+) -> AcquiredLease | None:
     """Return the short lease contained in a notification that the lock was handed to a waiter.
 
     Return None if the notification contains no lease, is older than the waiter's last poll, or has
@@ -51,7 +56,7 @@ def parse_handover(message: bytes, last_poll: LastPoll, *, now: float) -> Acquir
     clock between that poll and the handover. The estimate is capped at `now` in case the Redis
     clock was set forward.
     """
-    held = parse_lease(message) if message else None
+    held = parse_lease(message, presence) if message else None
     if held is None:
         return None
     since_poll_s = (held.now_us - last_poll.result.now_us) / 1_000_000
@@ -67,7 +72,7 @@ def seconds_left(lease: AcquiredLease, *, now: float) -> float:
     return lease.sent_at + (lease.granted.until_us - lease.granted.now_us) / 1_000_000 - now
 
 
-def parse_lease(reply: Any) -> Granted | None:
+def parse_lease(reply: Any, presence: str | None = None) -> Granted | None:
     """Parse the output of `granted_reply` in `prelude.lua`. Return None for any other reply."""
     if not isinstance(reply, bytes):
         return None
@@ -79,4 +84,5 @@ def parse_lease(reply: Any) -> Granted | None:
         now_us=int(now),
         revoked_at_us=int(revoked) if revoked else None,
         index=int(index),
+        presence=presence,
     )

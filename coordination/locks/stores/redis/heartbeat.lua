@@ -1,6 +1,6 @@
 -- Restart the TTL of one process's waiters in one shard, and serve their queues.
 --
---     KEYS[7], …  the held, queue and waiting keys of each resource
+--     KEYS[8], …  the held, queue and waiting keys of each resource
 --     ARGV[4]     waiter_ttl, in ms
 --     ARGV[5], …  for each resource, these lines: kind, name, and the request id of each waiter
 --
@@ -9,6 +9,8 @@
 --#include prelude.lua
 
 --#include wait_queue.lua
+--#include gone_holders.lua
+--#include exclusive_holder.lua
 
 local waiter_ends = text(now + tonumber(ARGV[4]) * 1000)
 
@@ -16,10 +18,10 @@ local waiter_ends = text(now + tonumber(ARGV[4]) * 1000)
 local function serve()
     -- Fast path for a live exclusive holder, behind which nothing can change.
     local only = redis.call('HVALS', HELD)[1]
-    local ends = only and tonumber(string.match(only, '^%a+\nexclusive\n%d+\n%d+\n%d+\n(%d+)\n'))
+    local ends = only and excludes_until(only)
     if ends and ends > now and redis.call('PTTL', QUEUE) > ABANDONED_MS / 2 then return ends end
 
-    local current, count = holders()
+    local current, count = live_holders()
     local unfinished = serve_queue(current, count)
     set_key_expiry(current)
     return unfinished and now or first_expiry(current) or now + NO_LEASE_MS * 1000
@@ -28,7 +30,7 @@ end
 local replies = {NOW}
 for index = 1, #ARGV - 4 do
     -- The shared functions read these variables.
-    HELD, QUEUE, WAITING = KEYS[4 + 3 * index], KEYS[5 + 3 * index], KEYS[6 + 3 * index]
+    HELD, QUEUE, WAITING = KEYS[5 + 3 * index], KEYS[6 + 3 * index], KEYS[7 + 3 * index]
     local lines = string.gmatch(ARGV[4 + index], '[^\n]+')
     KIND = lines()
     NAME = lines()

@@ -6,6 +6,7 @@
 --     KEYS[4] result     string  stored result of this request id, for retries
 --     KEYS[5] events     stream  one entry per event; the id of a grant's entry is its token
 --     KEYS[6] contended  set     "kind name" of each resource that has waiters
+--     KEYS[7] alive      zset    channel of a process, scored by the end of its grace period
 --     ARGV[1] kind
 --     ARGV[2] name
 --     ARGV[3] node       the caller's node, for the history
@@ -14,8 +15,8 @@
 -- hold them exactly. `tostring` and cjson would round them, so always convert them with `text`.
 --#key_types 1 hash zset hash string - set
 
-local HELD, QUEUE, WAITING, RESULT, EVENTS, CONTENDED =
-    KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6]
+local HELD, QUEUE, WAITING, RESULT, EVENTS, CONTENDED, ALIVE =
+    KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6], KEYS[7]
 local KIND, NAME, NODE = ARGV[1], ARGV[2], ARGV[3]
 
 local STREAM_LENGTH = '10000'    -- a string, to avoid converting it on every call
@@ -78,6 +79,7 @@ local function claim_json(mode, limit, ends, requester)
 end
 
 -- Encode a holder or waiter record. The fields contain no newlines, and their order is fixed.
+-- For a holder with a grace period, `channel` is '<end of that period> <presence>'.
 local function pack(state, mode, limit, token, since, ends, ttl, revoke, index, channel, requester)
     return state .. '\n' .. mode .. '\n' .. limit .. '\n' .. token .. '\n' .. since .. '\n'
         .. ends .. '\n' .. ttl .. '\n' .. revoke .. '\n' .. index .. '\n' .. channel

@@ -53,6 +53,7 @@ from coordination.locks.stores.redis.handover import (
     parse_lease,
     seconds_left,
 )
+from coordination.locks.stores.redis.presence import RedisPresence
 from coordination.runtime import clock
 from coordination.runtime.retry import retry_if_unknown
 from coordination.runtime.wakeup import Wakeup
@@ -80,7 +81,7 @@ class _ShardHeartbeat(NamedTuple):
 
 
 class RedisLocks:
-    """Implements `LockStore` for Redis."""
+    """Implements `PresenceStore` for Redis."""
 
     def __init__(self, store: RedisStore, *, node: str) -> None:
         self.alias = store.alias
@@ -95,6 +96,8 @@ class RedisLocks:
         }
         self._notifier = RedisNotifier(store, preload=self._scripts["renew"])
         self._raise = store.script(LUA.source("raise_tokens"))
+        report = store.script(LUA.source("report_alive"))
+        self._presence = RedisPresence(store, self._notifier, report)
 
     def acquire(
         self, request: LockRequest, *, waiter_ttl_ms: int, deadline_ms: int | None = None
@@ -104,6 +107,9 @@ class RedisLocks:
             f'{{"owner":{quoted(request.owner)},"context":{quoted(request.context)},'
             f'"node":{quoted(self._node)},"metadata":{request.metadata}}}'
         )
+        presence = self._known_presence(request)
+        if presence is None and request.grace_ms is not None:
+            (presence,), deadline_ms = self._establish_presence([request], deadline_ms)
         reply = self._run(
             "acquire",
             request.resource,
@@ -117,10 +123,11 @@ class RedisLocks:
                 request.result_ttl_ms,
             ),
             *(self._notifier.channel, requester),
+            *_grace_arguments(request, presence),
             result_ttl_ms=request.result_ttl_ms,
             deadline_ms=deadline_ms,
         )
-        if (held := parse_lease(reply)) is not None:
+        if (held := parse_lease(reply, presence)) is not None:
             return held
         match reply[0]:
             case b"waiting":
@@ -150,12 +157,40 @@ class RedisLocks:
     def renew(
         self, requests: Sequence[LockRequest], *, deadline_ms: int | None = None
     ) -> list[Granted | CoordinationError | None]:
-        calls = [self._renewal(each) for each in requests]
+        presences, deadline_ms = self._establish_presence(requests, deadline_ms)
+        calls = [self._renewal(*each) for each in zip(requests, presences, strict=True)]
         replies = self._scripts["renew"].many(calls, deadline_ms=deadline_ms)
         return [
-            reply if isinstance(reply, CoordinationError) else parse_lease(reply)
-            for reply in replies
+            reply if isinstance(reply, CoordinationError) else parse_lease(reply, presence)
+            for reply, presence in zip(replies, presences, strict=True)
         ]
+
+    def report_alive(
+        self, requests: Sequence[LockRequest], *, deadline_ms: int
+    ) -> list[str | None]:
+        """Call one Lua script for each shard."""
+        keys = [_alive_key(each) for each in requests]
+        shards = list(set(keys))
+        grace_ms = max(each.grace_ms or 0 for each in requests)
+        presences = self._presence.report(shards, grace_ms=grace_ms, deadline_ms=deadline_ms)
+        by_key = dict(zip(shards, presences, strict=True))
+        return [by_key[key] for key in keys]
+
+    def _known_presence(self, request: LockRequest) -> str | None:
+        return None if request.grace_ms is None else self._presence.known(_alive_key(request))
+
+    def _establish_presence(
+        self, requests: Sequence[LockRequest], deadline_ms: int | None
+    ) -> tuple[list[str | None], int]:
+        """Return each request's presence, and what is left of the deadline: at least half."""
+        started, total_ms = clock.monotonic(), deadline_ms or self.deadline_ms
+        until = started + total_ms / 2000
+        by_key = {
+            key: self._presence.known(key) or self._presence.establish(key, until=until)
+            for key in {_alive_key(each) for each in requests if each.grace_ms is not None}
+        }
+        presences = [by_key[_alive_key(each)] if each.grace_ms else None for each in requests]
+        return presences, max(1, total_ms - int((clock.monotonic() - started) * 1000))
 
     def heartbeat(
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
@@ -243,25 +278,27 @@ class RedisLocks:
         the lease is unusable or the renewal cannot be sent; the waiter must then call `acquire()`.
         """
         sent_at = clock.monotonic()
-        lease = parse_handover(message, last_poll, now=sent_at)
+        presence = self._known_presence(request)
+        lease = parse_handover(message, last_poll, now=sent_at, presence=presence)
         if lease is None:
             return None
         try:
             spare_ms = max(1, int((seconds_left(lease, now=sent_at) - MIN_SECONDS_LEFT) * 1000))
             pending_reply = self._scripts["renew"].begin(
-                *self._renewal(request), deadline_ms=spare_ms
+                *self._renewal(request, presence), deadline_ms=spare_ms
             )
         except CoordinationError:
             return None  # the caller now polls the store and gets the error from that call
         if seconds_left(lease, now=clock.monotonic()) < MIN_SECONDS_LEFT:
             pending_reply.drop()
             return None
-        return lease._replace(confirmation=RedisConfirmation(pending_reply, sent_at=sent_at))
+        confirmation = RedisConfirmation(pending_reply, sent_at=sent_at, presence=presence)
+        return lease._replace(confirmation=confirmation)
 
-    def _renewal(self, request: LockRequest) -> tuple[Command, Command]:
-        return self._call(
-            request.resource, request.id, request.id, request.ttl_ms, request.result_ttl_ms
-        )
+    def _renewal(self, request: LockRequest, presence: str | None) -> tuple[Command, Command]:
+        arguments = (request.id, request.ttl_ms, request.result_ttl_ms)
+        grace = _grace_arguments(request, presence)
+        return self._call(request.resource, request.id, *arguments, *grace)
 
     def _run(
         self,
@@ -317,7 +354,15 @@ def keys_of(resource: Resource) -> tuple[str, ...]:
     shard = _SHARDS[shard_of(resource.name)]
     name = f"{resource.kind}:{resource.name}"
     own = (f"{shard}held:{name}", f"{shard}queue:{name}", f"{shard}waiting:{name}")
-    return (*own, f"{shard}answer:", f"{shard}events", f"{shard}contended")
+    return (*own, f"{shard}answer:", f"{shard}events", f"{shard}contended", f"{shard}alive")
+
+
+def _alive_key(request: LockRequest) -> str:
+    return keys_of(request.resource)[-1]
+
+
+def _grace_arguments(request: LockRequest, presence: str | None) -> tuple[Argument, ...]:
+    return () if presence is None else (str(request.grace_ms), presence)
 
 
 def _resource(member: bytes) -> Resource:

@@ -125,7 +125,7 @@ end
 local function first_expiry(current)
     local first
     for _, record in pairs(current) do
-        local ends = tonumber(record.ends)
+        local ends = record.removable or tonumber(record.ends)
         if not first or ends < first then first = ends end
     end
     return first

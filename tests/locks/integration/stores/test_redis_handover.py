@@ -12,6 +12,7 @@ from coordination import lock
 from coordination.connections.redis.pending_replies import PendingScript
 from coordination.connections.redis.store import Script
 from coordination.exceptions import LockLost, OutcomeUnknown, StoreUnavailable
+from coordination.locks.client import explicit_calls
 from coordination.locks.client.acquisition import acquire
 from coordination.locks.client.grant import Grant
 from coordination.locks.core.types import Blocked, LastPoll, LockMode, Resource, ResourceKind
@@ -96,7 +97,15 @@ def bare_wait(name: str) -> Grant:
     taken = acquire(store, request, wait_s=10, auto_renew=True)
     assert taken is not None
     assert taken.confirmation is not None
-    return Grant(request, taken, store=store, waited=0, max_hold_ms=None, renewals=None)
+    return Grant(
+        request,
+        taken,
+        store=store,
+        waited=0,
+        max_hold_ms=None,
+        renewals=None,
+        releaser=explicit_calls,
+    )
 
 
 @pytest.mark.slow
@@ -129,7 +138,15 @@ def test_immediately_forced_handover_is_lost(own: OwnRedis) -> None:
         )
     assert taken is not None
 
-    late = Grant(request, taken, store=store, waited=0, max_hold_ms=None, renewals=None)
+    late = Grant(
+        request,
+        taken,
+        store=store,
+        waited=0,
+        max_hold_ms=None,
+        renewals=None,
+        releaser=explicit_calls,
+    )
 
     with pytest.raises(LockLost):
         late.renew()

@@ -9,6 +9,7 @@ import pytest
 from coordination import lock, registry
 from coordination.exceptions import LockLost, NotOwner, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.timestamps import from_us
+from coordination.locks.client import explicit_calls
 from coordination.locks.client.grant import Grant
 from coordination.locks.core.types import AcquiredLease, Granted, ReleaseResult
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
@@ -70,7 +71,9 @@ def test_grant_requested_before_a_disconnect_is_lost_too(own: ZooKeeperLocks) ->
     registry.zookeeper_store("zookeeper").close()
 
     taken = AcquiredLease(answer, sent_at)
-    grant = Grant(request, taken, store=own, waited=0, max_hold_ms=10, renewals=None)
+    grant = Grant(
+        request, taken, store=own, waited=0, max_hold_ms=10, renewals=None, releaser=explicit_calls
+    )
 
     assert grant.lost is not None
 

@@ -1,0 +1,188 @@
+"""Under a lock, each write outside a transaction is guarded, and behaves as it does without one."""
+
+import secrets
+from functools import partial
+
+import psycopg
+import pytest
+from asgiref.sync import async_to_sync
+from django.contrib.auth.models import Group
+from django.db import IntegrityError, connection
+from django.test.utils import CaptureQueriesContext
+
+from coordination import CommitRefused, LockLost, lock
+from tests.support.connections.pgbouncer import pool
+from tests.support.locks.guarded_rows import force, lose, rows, write
+from tests.support.testing.case_transactions import as_test_case
+from tests.support.threads import at_once
+from tests.support.transactions.block.writes import list_databases
+from tests.support.transactions.ledger import ALIASES
+
+__all__ = ["pool"]
+pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
+
+INSERT = "INSERT INTO auth_group (name) VALUES ('row 2')"
+
+
+def execute(sql, params=None):
+    with connection.cursor() as cursor:
+        cursor.execute(sql, params)
+        return cursor.fetchall() if cursor.description else cursor.rowcount
+
+
+def insert_many():
+    with connection.cursor() as cursor:
+        cursor.executemany("INSERT INTO auth_group (name) VALUES (%s)", [["row 2"], ["row 3"]])
+
+
+async def create_async():
+    await Group.objects.acreate(name="row 2")
+
+
+WRITES = {
+    "create": lambda: write("row 2"),
+    "save": lambda: Group(pk=Group.objects.get().pk, name="row 2").save(),
+    "update": lambda: Group.objects.update(name="row 2"),
+    "async": async_to_sync(create_async),
+    "many": insert_many,
+    "delete": lambda: execute("/* SELECT */ delete from public.auth_group"),
+    "with": lambda: execute(f"WITH new AS ({INSERT} RETURNING id) SELECT * FROM new"),
+    "second": lambda: execute(f"SELECT 1; {INSERT}"),
+    "composed": lambda: execute(psycopg.sql.SQL(INSERT)),
+    "merge": lambda: execute(
+        "MERGE INTO auth_group USING (SELECT) AS x ON true "
+        "WHEN MATCHED THEN UPDATE SET name = 'row 2'"
+    ),
+}
+
+
+@pytest.fixture
+def made():
+    return partial(lock, f"test:{secrets.token_hex(6)}", using="database")
+
+
+@pytest.mark.guarantee(name="guarded-commit")
+@pytest.mark.core
+@pytest.mark.parametrize("form", WRITES)
+def test_write_is_refused_although_the_holder_has_not_noticed_the_loss(made, form):
+    write("row 1")
+    with pytest.raises(CommitRefused), made() as grant:
+        force(grant)
+        WRITES[form]()
+    assert rows() == ["row 1"]
+
+    with made():
+        WRITES[form]()
+    assert rows() != ["row 1"]
+
+
+@pytest.mark.parametrize("setup", ["pool", "listed", "serializable"])
+def test_write_is_guarded_exactly_in_each_setup(made, request, settings, monkeypatch, setup):
+    if setup == "pool":
+        request.getfixturevalue("pool")
+    elif setup == "listed":
+        list_databases(settings, *ALIASES)
+    else:
+        connection.ensure_connection()
+        level = psycopg.IsolationLevel.SERIALIZABLE
+        monkeypatch.setattr(connection.connection, "isolation_level", level)
+    before = connection.connection and connection.connection.isolation_level
+
+    with pytest.raises(CommitRefused), made() as grant:
+        write("row 1")
+        force(grant)
+        write("row 2")
+
+    assert rows() == ["row 1"]
+    assert connection.connection.isolation_level == before
+
+
+def test_each_write_commits_on_its_own(made):
+    with made():
+        write("row 1")
+        with pytest.raises(IntegrityError):
+            write("row 1")
+        assert connection.get_autocommit()
+        assert at_once(rows) == [["row 1"]]
+        assert execute(f"{INSERT} RETURNING name") == [("row 2",)]
+        assert execute("DELETE FROM auth_group") == 2
+
+
+def test_query_log_is_the_same_as_without_a_lock(made):
+    with made(), CaptureQueriesContext(connection) as queries:
+        write()
+
+    assert [query["sql"].split()[0] for query in queries] == ["INSERT"]
+
+
+@pytest.mark.parametrize("options", [{}, {"guard_commits": False}])
+def test_reads_and_opted_out_writes_get_no_transaction(made, options):
+    is_alone = "transaction_timestamp() = statement_timestamp()"
+    with made(**options):
+        assert execute(f"SELECT {is_alone} -- UPDATE auth_group") == [(True,)]
+        assert execute(f"{INSERT} RETURNING {is_alone}") == [(bool(options),)]
+    assert execute(f"DELETE FROM auth_group RETURNING {is_alone}") == [(True,)]
+
+
+def copy_row():
+    with connection.cursor() as cursor, cursor.copy("COPY auth_group (name) FROM STDIN") as copy:
+        copy.write_row(["row 2"])
+
+
+def write_in_pipeline():
+    with connection.connection.pipeline():
+        execute(INSERT)
+
+
+def write_after_own_begin():
+    execute("BEGIN")
+    try:
+        execute(INSERT)
+        assert at_once(rows) == [[]]
+    finally:
+        execute("COMMIT")
+
+
+@pytest.mark.parametrize(
+    "work",
+    [
+        copy_row,
+        write_in_pipeline,
+        write_after_own_begin,
+        lambda: execute(f"BEGIN; {INSERT}; COMMIT"),
+    ],
+)
+def test_write_that_takes_no_transaction_is_checked_in_the_process(made, work):
+    connection.ensure_connection()
+    with pytest.raises(CommitRefused), made() as grant:
+        lose(grant)
+        work()
+    assert rows() == []
+
+    with made():
+        work()
+    assert rows() == ["row 2"]
+
+
+def test_lock_of_another_store_is_checked_in_the_process():
+    with pytest.raises(CommitRefused), lock(secrets.token_hex(6), using="redis") as grant:
+        write("row 1")
+        lose(grant)
+        write("row 2")
+
+    assert rows() == ["row 1"]
+
+
+def test_write_in_a_test_case_is_refused_too(made):
+    with as_test_case("default"), pytest.raises(CommitRefused), made() as grant:
+        write("row 1")
+        force(grant)
+        execute(INSERT)
+
+
+def test_concords_own_records_are_written_after_a_loss(made):
+    with pytest.raises(LockLost) as raised, made() as grant:
+        lose(grant)
+        assert execute("DELETE FROM concord_lock_floor WHERE false") == 0
+
+    assert not isinstance(raised.value, CommitRefused)

@@ -23,12 +23,12 @@ class ReplaceFunctionsAndAddTable(ReplaceFunctions):
 
 
 class Migration(OnlineMigration):
-    dependencies = [("coordination", "0102_counter_bounds")]
+    dependencies = [("coordination", "0100_counter_bounds")]
     locked_tables = [TABLE]
     operations = [
         AddFunctionColumn("lockclaim", "alive_until_us", table=TABLE, requires=FUNCTION),
         ReplaceFunctionsAndAddTable(
-            "0103_lock_processes.sql", requires=FUNCTION, reverse_sql=RESTORE_PLANS
+            "0101_lock_processes.sql", requires=FUNCTION, reverse_sql=RESTORE_PLANS
         ),
         CopyGrants("concord_lock_process", like=TABLE),
     ]

@@ -8,10 +8,10 @@ TABLE, FUNCTION = "concord_counter", "concord_counter_change"
 
 
 class Migration(OnlineMigration):
-    dependencies = [("coordination", "0101_cache_changed_fields")]
+    dependencies = [("coordination", "0099_cache_changed_fields")]
     locked_tables = [TABLE]
     operations = [
         AddFunctionColumn("counterrow", "minimum", table=TABLE, requires=FUNCTION),
         AddFunctionColumn("counterrow", "maximum", table=TABLE, requires=FUNCTION),
-        ReplaceFunctions("0102_counter_bounds.sql", requires=FUNCTION),
+        ReplaceFunctions("0100_counter_bounds.sql", requires=FUNCTION),
     ]

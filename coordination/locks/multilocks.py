@@ -1,8 +1,9 @@
 """The `multilock()` function: acquires several locks in name order, which prevents deadlocks."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from inspect import markcoroutinefunction
 from types import MappingProxyType
 from typing import Any, Never, Self
 
@@ -17,8 +18,8 @@ from coordination.exceptions import (
 )
 from coordination.kernel.names import Name
 from coordination.locks.api import Lock
-from coordination.locks.client.explicit_calls import agive_up, aguard_acquired, guard_acquired
-from coordination.locks.client.grant import Grant
+from coordination.locks.client import explicit_calls
+from coordination.locks.client.grant import Grant, unless_loss_is_reported
 from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.locks.client.options import (
     DEFAULT,
@@ -72,10 +73,11 @@ class MultiGrant:
 
     async def arelease(self) -> None:
         """Async version of `release()`. A cancellation does not stop it."""
-        if grants := await agive_up(self._unreleased()):
-            release = partial(self._release_each, grants, _release_in_store)
-            store = grants[0].lock_store
-            await lock_threads.run(release, store=store, calls=len(grants), is_cleanup=True)
+        with unless_loss_is_reported():
+            if grants := await explicit_calls.agive_up(self._unreleased()):
+                release = partial(self._release_each, grants, _release_in_store)
+                store = grants[0].lock_store
+                await lock_threads.run(release, store=store, calls=len(grants), is_cleanup=True)
 
     def _unreleased(self) -> Sequence[Grant]:
         # A retry skips the locks that the earlier call released.
@@ -124,7 +126,7 @@ class MultiLock(WithStatements[MultiGrant]):
         held = self._acquire(wait_seconds(wait, default=self._wait_s))
         try:
             if held is not None:
-                guard_acquired(held.grants, is_enforced=self._guard_commits)
+                explicit_calls.guard_acquired(held.grants, is_enforced=self._guard_commits)
         except BaseException as error:
             if held is not None:
                 clean_up_if_interrupted(error, held.release)
@@ -146,14 +148,18 @@ class MultiLock(WithStatements[MultiGrant]):
             release_unused(grants, deadline_ms=cleanup_ms(error))
             raise
 
-    async def aacquire(self, wait: Seconds | None = DEFAULT, **unknown: Never) -> MultiGrant | None:
+    @markcoroutinefunction
+    def aacquire(
+        self, wait: Seconds | None = DEFAULT, **unknown: Never
+    ) -> Coroutine[Any, Any, MultiGrant | None]:
         """Async version of `acquire()`."""
-        if unknown:
-            reject_unknown_options("acquire", unknown, ("wait",))
-        held = await self._aacquire(wait_seconds(wait, default=self._wait_s))
-        if held is not None:
-            await aguard_acquired(held.grants, is_enforced=self._guard_commits)
-        return held
+
+        async def acquire() -> MultiGrant | None:
+            if unknown:
+                reject_unknown_options("acquire", unknown, ("wait",))
+            return await self._aacquire(wait_seconds(wait, default=self._wait_s))
+
+        return explicit_calls.aacquire(acquire, self._grants_of, is_enforced=self._guard_commits)
 
     async def _aacquire(self, wait_s: float | None, *, is_block: bool = False) -> MultiGrant | None:
         until = _deadline(wait_s)

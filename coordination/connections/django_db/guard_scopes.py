@@ -26,13 +26,14 @@ from coordination.connections import isolation_patches
 from coordination.connections.django_db import atomic_blocks, patches, transaction_events
 from coordination.runtime import anchors
 from coordination.runtime.anchors import Anchor
+from coordination.runtime.patches import python_patches
 
 
 class Scope(Protocol):
     """The code that runs under one acquisition of a lock."""
 
-    acquired: Hashable
-    """For `acquire()`, a value that is equal for the same lock. None for a `with` statement."""
+    is_explicit: bool
+    """Whether `acquire()` has begun it, instead of a `with` statement."""
     is_enforced: bool
     """False with `guard_commits=False`."""
     is_abandoned: bool
@@ -96,7 +97,7 @@ def enter(scope: Scope) -> None:
     """Put the current code into a scope."""
     patches.before_each_statement(_attach_if_manual)
     _scopes.set((*_pruned(_without(scope)), scope))
-    if scope.acquired is not None:  # which may outlive the frame that an anchor names
+    if scope.is_explicit:  # which may outlive the frame that an anchor names
         _watch_requests()
         return
     _remove_anchors(scope)
@@ -111,9 +112,21 @@ def leave(scope: Scope) -> None:
     _remove_anchors(scope)
 
 
-def acquired_before(scope: Scope) -> list[Scope]:
-    """Return the context's scopes of earlier `acquire()` calls that may be of the same lock."""
-    return [each for each in _scopes.get() if each.acquired == scope.acquired]
+def explicit() -> list[Scope]:
+    """Return the context's scopes of `acquire()` calls."""
+    return [each for each in _scopes.get() if each.is_explicit]
+
+
+def has_gathered_task(scope: Scope) -> bool:
+    """Return whether a task of the scope is still running that was passed to `gather()`.
+
+    When one of its tasks fails, `gather()` raises at once and cancels none of the others.
+    """
+    if asyncio._get_running_loop() is None:
+        return False
+    others = asyncio.all_tasks() - {asyncio.current_task()}
+    in_scope = (task for task in others if scope in task.get_context().get(_scopes, ()))
+    return any(map(python_patches.is_gathered, in_scope))
 
 
 def begin_work(**_: Any) -> None:
@@ -132,7 +145,7 @@ def leave_acquired(*, keep: Sequence[Scope] = ()) -> None:
     """Leave the scopes of `acquire()` calls."""
     if scopes := _scopes.get():
         kept = set(keep)
-        _scopes.set(tuple(each for each in scopes if each.acquired is None or each in kept))
+        _scopes.set(tuple(each for each in scopes if not each.is_explicit or each in kept))
 
 
 @cache

@@ -6,6 +6,7 @@ management. `TransactionEvents` is therefore a layer of the connection's hooks.
 """
 
 import logging
+import operator
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
@@ -23,6 +24,8 @@ from coordination.connections.django_db.errors import CommitRefused, DatabaseLoc
 from coordination.exceptions import OutcomeUnknown
 
 logger = logging.getLogger("django.db.backends.base")  # where Django reports a failed hook
+
+_around_hooks: list[Callable[[Callable[[], object]], object]] = [operator.call]
 
 CommitHook = tuple[set[str], Callable[[], object], bool]
 """Django's record of an `on_commit()` call: the open savepoints, the callback and `robust`."""
@@ -312,10 +315,15 @@ def has_open_block(connection: BaseDatabaseWrapper) -> bool:
     return is_open and not of(connection).is_follower
 
 
+def around_hooks(wrapper: Callable[[Callable[[], object]], object]) -> None:
+    """Let `wrapper(run)` run the `on_commit` hooks from now on."""
+    _around_hooks.append(wrapper)
+
+
 def run_hooks(run: Callable[[], object]) -> None:
     """Run `on_commit` hooks, whose own refused commit must not pass for the one before them."""
     try:
-        run()
+        _around_hooks[-1](run)
     except CommitRefused as refusal:
         raise DatabaseLockLost(
             "The transaction is committed, so do not repeat it. But a transaction of one of its "

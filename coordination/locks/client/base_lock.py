@@ -1,8 +1,9 @@
 """The base class that locks, semaphores and elections share."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
-from typing import Never, NoReturn, Self
+from inspect import markcoroutinefunction
+from typing import Any, Never, NoReturn, Self
 
 from coordination import registry
 from coordination.connections.thread_pools import require_no_event_loop
@@ -143,15 +144,19 @@ class BaseLock(WithStatements[Grant]):
         finally:
             del self._acquiring[request.id]
 
-    async def aacquire(self, wait: Seconds | None = DEFAULT, **unknown: Never) -> Grant | None:
+    @markcoroutinefunction
+    def aacquire(
+        self, wait: Seconds | None = DEFAULT, **unknown: Never
+    ) -> Coroutine[Any, Any, Grant | None]:
         """Async version of `acquire()`."""
-        if unknown:
-            reject_unknown_options("acquire", unknown, ("wait",))
-        wait_s = wait_seconds(wait, default=self._options.wait_s)
-        grant = await self._for_acquire()._aacquire(wait_s)
-        if grant is not None:
-            await explicit_calls.aguard_acquired([grant], is_enforced=self._guard_commits)
-        return grant
+
+        async def acquire() -> Grant | None:
+            if unknown:
+                reject_unknown_options("acquire", unknown, ("wait",))
+            wait_s = wait_seconds(wait, default=self._options.wait_s)
+            return await self._for_acquire()._aacquire(wait_s)
+
+        return explicit_calls.aacquire(acquire, self._grants_of, is_enforced=self._guard_commits)
 
     async def _aacquire(self, wait_s: float | None, *, is_block: bool = False) -> Grant | None:
         """Async version of `_acquire()`."""

@@ -1,9 +1,10 @@
 """Gives `acquire()` and `release()` the rules of a `with` statement. Implements `GrantReleaser`."""
 
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+import weakref
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import cast
+from typing import Any
 
 from coordination.connections.django_db import guard_scopes
 from coordination.exceptions import CoordinationError
@@ -14,22 +15,40 @@ from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.locks.client.scopes import LockScope, certain_loss, keep_until_commit
 
 
-def guard_acquired(grants: Sequence[Grant], *, is_enforced: bool) -> LockScope:
+def guard_acquired(grants: Sequence[Grant], *, is_enforced: bool) -> None:
     """Guard the caller's transactions until it releases the grants."""
-    names = tuple((grant.store, grant.resource) for grant in grants)
-    scope = LockScope(grants, is_enforced=is_enforced, acquired=hash(names))
-    for earlier in guard_scopes.acquired_before(scope):
-        # Code that has acquired a lost lock again has dealt with the loss.
-        lost = [grant for grant in cast("LockScope", earlier).grants if not grant.is_in_store]
-        if any((grant.store, grant.resource) in names for grant in lost):
-            guard_scopes.leave(earlier)
-    scope.resume()
-    return scope
+    LockScope(is_enforced=is_enforced, is_explicit=True).begin(grants)
 
 
-async def aguard_acquired(grants: Sequence[Grant], *, is_enforced: bool) -> None:
-    """Async version of `guard_acquired()`. After a cancellation, it releases the grants."""
-    scope = guard_acquired(grants, is_enforced=is_enforced)
+def aacquire[G](
+    acquire: Callable[[], Awaitable[G | None]],
+    grants_of: Callable[[G], Sequence[Grant]],
+    *,
+    is_enforced: bool,
+) -> Coroutine[Any, Any, G | None]:
+    """Return a coroutine that awaits `acquire()`, and then guards this function's caller.
+
+    The scope begins here, because `gather()` or `shield()` runs the coroutine in another context.
+    """
+    scope = LockScope(is_enforced=is_enforced, is_explicit=True)
+
+    async def acquire_and_guard() -> G | None:
+        try:
+            acquired = await acquire()
+            if acquired is not None:
+                await _begin(scope, grants_of(acquired))
+            return acquired
+        finally:
+            scope.acquiring = None
+
+    coroutine = acquire_and_guard()
+    scope.acquiring = weakref.ref(coroutine)
+    guard_scopes.enter(scope)
+    return coroutine
+
+
+async def _begin(scope: LockScope, grants: Sequence[Grant]) -> None:
+    scope.begin(grants)
     if reuse.is_in_transaction():
         try:
             await reuse.run_in_transaction(scope.join_transactions)

@@ -9,15 +9,17 @@ A store may also end the grant of a process that has no connection; see `livenes
 import logging
 import math
 import os
+import sys
 import weakref
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
 from typing import Any, Protocol, cast
 
 from coordination import runtime
+from coordination.connections.django_db.errors import DatabaseLockLost
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import CoordinationError, LockLost, NotOwner
 from coordination.kernel.timestamps import from_us
@@ -219,7 +221,7 @@ class Grant:
     def lost(self) -> str | None:
         """The reason why the lock was lost, or None.
 
-        Reading this contacts the store only after the process was stalled for seconds.
+        Reading this contacts the store only if that has not replied for seconds.
         """
         if self.known_loss is None and self.is_unconfirmed:
             self.stored._confirm()
@@ -262,7 +264,10 @@ class Grant:
 
     def _confirm(self) -> None:
         """Find out whether an unconfirmed grant is held, and else mark it as lost."""
-        if not self._is_store_silent and self.may_be_renewed:
+        # While no other caller can have the lock yet, a prompt answer matters most.
+        margin_s = (self.request.grace_ms or 0) / 1000 * (1 - TRUSTED_GRACE)
+        is_urgent = self._is_store_silent and clock.monotonic() < self.confirmed_until + margin_s
+        if not is_urgent and self.may_be_renewed:
             with suppress(CoordinationError):
                 deadlines.run_unlimited(partial(self._renew, deadline_ms=CONFIRM_MS))
         if self.is_unconfirmed:
@@ -307,12 +312,14 @@ class Grant:
     def release(self) -> None:
         """Release the lock. Inside a transaction, that happens after its commit or rollback.
 
-        Raises NotOwner if the lock is no longer held. Raises StoreUnavailable or OutcomeUnknown if
-        the store does not respond; it is then safe to call this again.
+        Raises NotOwner if the lock is no longer held, unless a CommitRefused is being handled.
+        Raises StoreUnavailable or OutcomeUnknown if the store does not respond; it is then safe to
+        call this again.
         """
         require_no_event_loop("release", "arelease")
         try:
-            self._releaser.release(self)
+            with unless_loss_is_reported():
+                self._releaser.release(self)
         except BaseException as error:
             clean_up_if_interrupted(error, partial(self._releaser.release, self))
             raise
@@ -347,9 +354,10 @@ class Grant:
 
     async def arelease(self) -> None:
         """Async version of `release()`. A cancellation does not stop it."""
-        if await self._releaser.agive_up([self]):
-            release = self.release_in_store
-            await thread_pool.in_thread(release, store=self.lock_store, is_cleanup=True)
+        with unless_loss_is_reported():
+            if await self._releaser.agive_up([self]):
+                release = self.release_in_store
+                await thread_pool.in_thread(release, store=self.lock_store, is_cleanup=True)
 
     def when_lost(self, call: Callable[[str], None]) -> None:
         """Register a callback that receives the reason as soon as the lock is known to be lost.
@@ -515,6 +523,11 @@ class AbandonedRequest(Grant):
 
     def __repr__(self) -> str:
         return f"<abandoned request for {self.name} on {self.store}>"
+
+
+def unless_loss_is_reported() -> AbstractContextManager[None]:
+    """Keep the NotOwner of a release in a `finally` clause from replacing a CommitRefused."""
+    return suppress(NotOwner) if isinstance(sys.exception(), DatabaseLockLost) else nullcontext()
 
 
 def _hold_deadline(max_hold_ms: int | None, *, since: float) -> float:

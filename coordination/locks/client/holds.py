@@ -263,6 +263,6 @@ def kept_by_thread(
     return None
 
 
-def delayed_releases() -> set[EndCallback]:
+def delayed_releases() -> set[LockGuard]:
     """Return the callbacks with which this thread's open transactions will release their locks."""
     return {guard for guards in list(_thread_guards.by_lock.values()) for guard in guards}

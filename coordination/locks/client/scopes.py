@@ -5,15 +5,17 @@ That is the body of a `with` statement, or what follows `acquire()` up to `relea
 
 import asyncio
 import weakref
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, cast
 
 from coordination.connections.django_db import guard_scopes, guarded_writes, transaction_events
 from coordination.exceptions import CoordinationError
+from coordination.locks.client import hook_scopes  # noqa: F401 - it registers itself
 from coordination.locks.client.grant import UNCONFIRMED, Grant
 from coordination.locks.client.holds import LATE_REASON, STATEMENT, Hold
 from coordination.locks.client.release import arelease_grants, lost_error, release_grant
+from coordination.locks.core.types import Resource
 from coordination.runtime import clock
 from coordination.runtime.anchors import Anchor
 
@@ -24,10 +26,11 @@ _ABANDONING = (asyncio.CancelledError, TimeoutError, BaseExceptionGroup)
 class LockScope:
     """Implements `guard_scopes.Scope`. It ends with the last reference to its grants."""
 
-    def __init__(
-        self, grants: Sequence[Grant], *, is_enforced: bool, acquired: Hashable = None
-    ) -> None:
-        self.acquired = acquired
+    def __init__(self, *, is_enforced: bool, is_explicit: bool = False) -> None:
+        """Create a scope without grants. `is_explicit` means that it is one of `acquire()`."""
+        self.is_explicit = is_explicit
+        self.acquiring: weakref.ref[Any] | None = None
+        """The coroutine of `aacquire()`, while the scope waits for its grants."""
         self.is_abandoned = False
         self.has_failed = False
         self.anchors: Sequence[Anchor] = ()
@@ -35,10 +38,27 @@ class LockScope:
         """Whether async code has entered the statement inside its caller's transaction."""
         self.is_enforced = is_enforced
         # A context must not keep a forgotten grant alive, which would go on being renewed.
-        self._references = [weakref.ref(grant) for grant in grants]
+        self._references: list[weakref.ref[Grant]] = []
         self._ended_holds: Sequence[Hold] | None = None
+        self._first_lock = 0
+
+    def begin(self, grants: Sequence[Grant]) -> None:
+        """Guard the current context with these grants."""
+        self._references = [weakref.ref(grant) for grant in grants]
         for grant in grants:
             grant.acquisition.scope = self
+        if self.is_explicit or guard_scopes.may_be_guarded():
+            self._first_lock = hash(grants[0].resource)
+            self._replace_lost({(grant.store, grant.resource) for grant in grants})
+        self.resume()
+
+    def _replace_lost(self, locks: set[tuple[str, Resource]]) -> None:
+        """Leave the scope of an earlier `acquire()` of these locks, if it has lost one of them."""
+        for earlier in cast("Sequence[LockScope]", guard_scopes.explicit()):
+            if earlier._first_lock == self._first_lock and earlier is not self:
+                lost = [grant for grant in earlier.grants if not grant.is_in_store]
+                if any((grant.store, grant.resource) in locks for grant in lost):
+                    guard_scopes.leave(earlier)
 
     @property
     def is_open(self) -> bool:
@@ -47,7 +67,7 @@ class LockScope:
                 # A signal handler may have interrupted `close`, but not the release.
                 if (grant := reference()) is not None and not grant.has_left_store:
                     return True
-        return False
+        return self.acquiring is not None and self.acquiring() is not None
 
     @property
     def grants(self) -> list[Grant]:
@@ -117,8 +137,12 @@ class LockScope:
     def close(self, kind: type[BaseException] | None) -> None:
         """Stop attaching. `kind` is the class of the exception that ends async code."""
         self.has_failed = kind is not None
-        if kind is not None and not issubclass(kind, CoordinationError):  # such as LockTimeout
-            self.is_abandoned = issubclass(kind, _ABANDONING)
+        if kind is not None:
+            # LockTimeout is a TimeoutError too.
+            has_timed_out = issubclass(kind, _ABANDONING) and not issubclass(
+                kind, CoordinationError
+            )
+            self.is_abandoned = has_timed_out or guard_scopes.has_gathered_task(self)
         self._ended_holds = self._holds
         for grant in self.grants:
             grant.acquisition.scope = None
@@ -127,7 +151,7 @@ class LockScope:
     def remove(self, grants: Sequence[Grant], kind: type[BaseException] | None) -> None:
         """Stop attaching these grants. With the last one, end the scope of an `acquire()`."""
         others = [grant for grant in self.grants if grant not in grants]
-        if others or self.acquired is None:
+        if others or not self.is_explicit:
             self._references = [weakref.ref(grant) for grant in others]
         else:
             self.close(kind)
@@ -196,9 +220,9 @@ def certain_loss(hold: Hold) -> str | None:
 @contextmanager
 def guarding(grant: Grant, *, is_enabled: bool = True) -> Iterator[None]:
     """Guard the transactions of a function that Concord runs under a grant."""
-    scope = LockScope([grant], is_enforced=is_enabled)
+    scope = LockScope(is_enforced=is_enabled)
     try:
-        scope.resume()
+        scope.begin([grant])
         yield
     finally:
         scope.close(None)

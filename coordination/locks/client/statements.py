@@ -139,10 +139,10 @@ class WithStatements[G]:
 
     def _open(self, acquired: G) -> LockScope:
         grants = self._grants_of(acquired)
-        scope = LockScope(grants, is_enforced=self._guard_commits)
+        scope = LockScope(is_enforced=self._guard_commits)
         statement = OpenStatement(scope, [Hold.of(grant) for grant in grants])
         try:
-            scope.resume()
+            scope.begin(grants)
         except BaseException:
             scope.close(None)
             raise

@@ -21,6 +21,12 @@ def after_import(name: str, callback: Callable[[Any], None]) -> None:
         sys.meta_path.insert(0, _ImportWatcher(name, callback))
 
 
+def is_gathered(task: Any) -> bool:
+    """Return whether `asyncio.gather()` has been given the task, which only its callback shows."""
+    names = (getattr(callback, "__qualname__", "") for callback, _ in task._callbacks or ())
+    return any(name.startswith("gather.") for name in names)
+
+
 class _ImportWatcher:
     """Lets Python's other finders find one module, and wraps the loader that they choose."""
 

@@ -208,6 +208,44 @@ def test_opted_out_grant_only_waits_for_the_commit(made):
     assert rows() == ["row 1", "row 2"]
 
 
+@pytest.mark.sample(1, of="using")
+def test_grants_that_are_gathered_guard_their_caller(new, name, using):
+    async def view():
+        grants = await asyncio.gather(new().aacquire(), lock(f"{name}:2", using=using).aacquire())
+        try:
+            await sync_to_async(lose)(grants[0])
+            await sync_to_async(write)()
+        finally:
+            await asyncio.gather(*(grant.arelease() for grant in grants), return_exceptions=True)
+
+    with pytest.raises(CommitRefused):
+        async_to_sync(view)()
+    write()
+
+
+@pytest.mark.sample(1, of="using")
+@pytest.mark.parametrize("is_async", [False, True])
+def test_release_in_a_finally_clause_does_not_replace_the_refusal(new, is_async):
+    def work():
+        grant = new().acquire()
+        try:
+            lose(grant)
+            write()
+        finally:
+            grant.release()
+
+    async def awork():
+        grant = await new().aacquire()
+        try:
+            await sync_to_async(lose)(grant)
+            await sync_to_async(write)()
+        finally:
+            await grant.arelease()
+
+    with pytest.raises(CommitRefused):
+        (async_to_sync(awork) if is_async else work)()
+
+
 # A grant that is never released
 
 
@@ -254,10 +292,12 @@ def test_new_grant_replaces_a_lost_one(made):
     first = held(made().acquire())
     lose(first)
     second = held(made().acquire())
-    write()
-    second.release()
+    write("row 1")
+    lose(second)
+    with made():
+        write("row 2")
 
-    assert rows() == ["row"]
+    assert rows() == ["row 1", "row 2"]
 
 
 @pytest.mark.sample(1, of="using")

@@ -266,7 +266,6 @@ def test_holder_that_reconnects_keeps_its_lock(site, name):
             assert lock(name).acquire(wait=GRACE_S / 2) is None
         with site.proxy.refusing():  # and no other caller wants the lock
             pass_time(2 * GRACE_S)
-        until(lambda: not grant.is_unconfirmed)
         grant.ensure_held()
 
 

@@ -1,13 +1,15 @@
 """Under a lock, each write outside a transaction is guarded, and behaves as it does without one."""
 
+import asyncio
 import secrets
+from contextlib import nullcontext
 from functools import partial
 
 import psycopg
 import pytest
 from asgiref.sync import async_to_sync
 from django.contrib.auth.models import Group
-from django.db import IntegrityError, connection
+from django.db import IntegrityError, connection, transaction
 from django.test.utils import CaptureQueriesContext
 
 from coordination import CommitRefused, LockLost, lock
@@ -178,6 +180,49 @@ def test_write_in_a_test_case_is_refused_too(made):
         write("row 1")
         force(grant)
         execute(INSERT)
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("listed", [(), ALIASES])
+@pytest.mark.parametrize("guarded", [write, transaction.atomic(write)])
+def test_hook_is_under_the_lock_that_its_transaction_keeps(made, settings, listed, guarded):
+    list_databases(settings, *listed)
+    with pytest.raises(LockLost, match="is committed"), transaction.atomic(), made() as grant:
+        write("row 1")
+        transaction.on_commit(lambda: (guarded("row 2"), force(grant), guarded("row 3")))
+    assert rows() == ["row 1", "row 2"]
+
+    with transaction.atomic():
+        with made():
+            pass
+        transaction.on_commit(lambda: guarded("row 4" if not made().info().holders else "held"))
+    assert rows() == ["row 1", "row 2", "row 4"]
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("is_gathered", [True, False])
+def test_task_that_a_failed_gather_leaves_running_is_refused(made, is_gathered):
+    async def fail():
+        raise ZeroDivisionError
+
+    async def view():
+        has_ended = asyncio.Event()
+
+        async def late():
+            await has_ended.wait()
+            await create_async()
+
+        with pytest.raises(ZeroDivisionError):
+            async with made():
+                task = asyncio.create_task(late())
+                await (asyncio.gather(task, fail()) if is_gathered else fail())
+        has_ended.set()
+        await task
+
+    with pytest.raises(CommitRefused) if is_gathered else nullcontext():
+        async_to_sync(view)()
+
+    assert rows() == ([] if is_gathered else ["row 2"])
 
 
 def test_concords_own_records_are_written_after_a_loss(made):

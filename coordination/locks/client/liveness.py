@@ -52,10 +52,9 @@ class LivenessReporter:
 
     def add(self, grant: Grant) -> None:
         """Keep the grant confirmed until it is released, lost or garbage-collected."""
-        with self._thread.mutex:
-            self._grace_s = (grant.request.grace_ms or 0) / 1000
-            self._grants.add(grant)
-            self._thread.start()
+        self._grace_s = (grant.request.grace_ms or 0) / 1000
+        self._grants.add(grant)
+        self._thread.start()
 
     def _run(self) -> None:
         while self._grants and not self._thread.should_stop():
@@ -66,12 +65,12 @@ class LivenessReporter:
 
     def _report_if_due(self) -> float:
         """Send a report if a grant needs one, and return the seconds until the next check."""
-        with self._thread.mutex:
-            grants = list(self._grants)
-        ended = {grant for grant in grants if not grant.needs_reports}
-        with self._thread.mutex:
-            self._grants -= ended
-        grants = [grant for grant in grants if grant not in ended]
+        grants = []
+        for grant in self._grants:  # a WeakSet iterates over a copy
+            if grant.needs_reports:
+                grants.append(grant)
+            else:
+                self._grants.discard(grant)
         interval_s = self._grace_s * INTERVAL
         if not grants:
             return interval_s

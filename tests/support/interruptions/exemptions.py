@@ -24,7 +24,6 @@ EXEMPT = {
     """,
     "It only passes its arguments to a call that has a row.": """
         Grant.*release Grant.*renew Delivery.* MultiLock.__* ack.__call__
-        WriteBackCache.*incr_version
         WriteMigrateCache.delete_on_commit SharedDatabaseScheduler.reserve
     """,
     "It is Django's own query, or Django's code around a write that has a row.": """

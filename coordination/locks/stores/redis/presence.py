@@ -17,6 +17,8 @@ from coordination.runtime.semaphore import SignalSafeSemaphore
 
 SUFFIX = ":alive"
 """What follows the name of the process's notification channel. `gone_holders.lua` has it too."""
+CHECK_EVERY_S = 0.05
+"""How long a subscription counts as open without a system call. No safety depends on that."""
 UNSUPPORTED_RETRY_S = 60.0
 """The pause after Redis, or a proxy in front of it, has not counted a subscription."""
 
@@ -38,15 +40,21 @@ class RedisPresence:
         _close(self._subscriptions)  # safe after a fork: the child sends nothing
         self._presences: dict[str | None, str] = {}
         """By the key of a shard, or by None outside a cluster."""
+        self._open_until: dict[str, float] = {}
         self._turn = SignalSafeSemaphore(1)
         self._retry_at = 0.0
 
     def known(self, key: str) -> str | None:
         """Return the presence on the server of a shard's `alive` key, if it is still connected."""
         runtime.check_fork()
-        presence = self._presences.get(self._route(key), "")
+        presence, now = self._presences.get(self._route(key), ""), clock.monotonic()
+        if now < self._open_until.get(presence, 0.0):
+            return presence
         subscription = self._subscriptions.get(presence)
-        return presence if subscription is not None and subscription.is_idle else None
+        if subscription is None or not subscription.is_idle:
+            return None
+        self._open_until = {presence: now + CHECK_EVERY_S}
+        return presence
 
     def establish(self, key: str, *, until: float) -> str | None:
         """Like `known`, but try to subscribe if necessary, until a monotonic time."""

@@ -5,7 +5,7 @@ describes, and `commit_sql` consumes it. So each guard is checked once, before t
 
 If the lock is stored in the transaction's own PostgreSQL database, the commit *pins* it: a row lock
 keeps other callers from getting it until the transaction has ended. This process checks the other
-guards, without I/O.
+guards.
 """
 
 import json
@@ -70,7 +70,7 @@ class CommitGuard(Protocol):
 
     @property
     def lost(self) -> str | None:
-        """Return why the lock was lost, or None. This does no I/O."""
+        """Return why the lock was lost, or None. This normally does no I/O."""
 
     def lease_in(self, using: str) -> StoredLease | None:
         """Return the lease if this database can pin it."""

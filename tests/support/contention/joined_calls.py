@@ -130,7 +130,7 @@ NEVER_WAIT = {
     "optimistic-read": lambda it: optimistic.run(lambda attempt: attempt.value, it.name),
     "lock": lambda it: enter(lock(unique(), wait=0)),
     "lock-shared": lambda it: enter(lock(it.name, shared=True, wait=0)),
-    "lock.release": lambda it: lock(it.name).acquire(wait=0).release(),
+    "lock.release": lambda it: lock(it.name, shared=True).acquire(wait=0).release(),
     "multilock": lambda it: enter(multilock(unique(), unique(), wait=0)),
     "semaphore": lambda it: enter(semaphore(it.name, permits=20, wait=0)),
     "run_locked": lambda it: run_locked(it.name, unique()),

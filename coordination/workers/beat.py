@@ -102,7 +102,9 @@ class SharedScheduler(Scheduler):
         if entry.name not in self._last_runs:
             return  # it was added during this tick; the next tick loads it
         last_run = self._last_runs.pop(entry.name)
-        with lock(shared_name(entry.name), ttl=SEND_LOCK_TTL_S, wait=2 * SEND_LOCK_TTL_S):
+        # A run that was sent must be saved even if the lock is lost, or it would be sent again.
+        name = shared_name(entry.name)
+        with lock(name, ttl=SEND_LOCK_TTL_S, wait=2 * SEND_LOCK_TTL_S, guard_commits=False):
             if not self._is_unsent(entry, last_run):
                 return
             logger.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)

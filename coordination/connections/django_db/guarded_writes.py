@@ -38,9 +38,17 @@ def _execute(execute: Callable[[], Any], cursor: Any, sql: object, _is_many: boo
 
 
 def _execute_in_transaction(execute: Callable[[], Any], connection: Any) -> Any:
-    with OwnAtomic(connection.alias):
-        guard_scopes.attach(connection)
-        return execute()
+    has_errors = False
+    try:
+        with OwnAtomic(connection.alias):
+            try:
+                guard_scopes.attach(connection)
+                return execute()
+            finally:
+                has_errors = connection.errors_occurred
+    finally:
+        # The end of a transaction clears this, and `close_old_connections()` would keep a standby.
+        connection.errors_occurred |= has_errors
 
 
 def _check_driver_call(connection: Any, sql: object) -> None:

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from asgiref.sync import async_to_sync
 from django.contrib.auth.models import Group
-from django.db import IntegrityError, connection, transaction
+from django.db import IntegrityError, ProgrammingError, connection, transaction
 from django.test.utils import CaptureQueriesContext
 
 from coordination import CommitRefused, LockLost, lock
@@ -108,6 +108,13 @@ def test_each_write_commits_on_its_own(made):
         assert at_once(rows) == [["row 1"]]
         assert execute(f"{INSERT} RETURNING name") == [("row 2",)]
         assert execute("DELETE FROM auth_group") == 2
+
+
+def test_failed_write_still_has_django_check_the_connection(made):
+    with made(), pytest.raises(ProgrammingError):
+        execute("DELETE FROM missing")
+
+    assert connection.errors_occurred
 
 
 def test_query_log_is_the_same_as_without_a_lock(made):

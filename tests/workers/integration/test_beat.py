@@ -10,10 +10,12 @@ import pytest
 from pytest_django import Settings
 
 from coordination import counter, lock
+from coordination.connections.django_db import guard_scopes
 from coordination.workers import beat
 from coordination.workers.beat import SharedScheduler
 from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis, unresponsive
 from tests.support.examples.bank_worker import running
+from tests.support.locks.guarded_rows import lose, rows, write
 from tests.support.transactions import broker
 from tests.support.waiting import pass_time, until
 from tests.support.workers.beats import NAME, QUEUE, beating
@@ -144,6 +146,22 @@ def test_projects_that_share_a_store_track_their_runs_separately(
         settings.COORDINATION = {**settings.COORDINATION, "NODE": node}
         tick_for(begin(3600), 0.1)
     assert sent() == 2
+
+
+@pytest.mark.django_db(transaction=True)
+def test_sent_run_is_saved_in_the_database_although_the_lock_is_lost(begin, monkeypatch):
+    ran(ago_s=7200)
+    scheduler = begin(3600)
+
+    def lose_and_save(_entry):
+        (grant,) = guard_scopes.current()[-1].grants
+        lose(grant)
+        write()
+
+    monkeypatch.setattr(scheduler, "_save_last_run", lose_and_save)
+    scheduler.tick()
+
+    assert (sent(), rows()) == (1, ["row"])
 
 
 def test_a_task_may_have_any_name(store: OwnRedis) -> None:

@@ -26,6 +26,10 @@ class SweepReason(StrEnum):
     """It was made for a broker that no sweeper watches."""
     UNCONFIRMED = auto()
     """Its publish may have arrived, and no claim would stop a second copy."""
+    REFUSED = auto()
+    """The broker or the transport refuses it, and a later publish would fare no better."""
+    PARTLY_REFUSED = auto()
+    """A queue has refused it, while others may have it or each try may dead-letter a copy."""
 
     # It has ended.
     PURGED = auto()

@@ -67,6 +67,7 @@ class MessageEvent(Enum):
     RESEND = auto()
     HOLD = auto()
     HOLD_UNCONFIRMED = auto()
+    HOLD_REFUSED = auto()
     GIVE_UP = auto()
     EXPIRE = auto()
     HAND_OVER = auto()
@@ -153,6 +154,7 @@ TRANSITIONS: Final[Mapping[MessageEvent, MessageTransition]] = {
     MessageEvent.RESEND: _move([_SENT], _SAVED),
     MessageEvent.HOLD: _move([_SENT], _HELD),
     MessageEvent.HOLD_UNCONFIRMED: _move([_SAVED], _HELD),
+    MessageEvent.HOLD_REFUSED: _move([_SAVED], _HELD),
     MessageEvent.GIVE_UP: _move([_SENT], _LOST),
     MessageEvent.EXPIRE: _move([_SENT], _EXPIRED),
     MessageEvent.HAND_OVER: _move([_SENT], _HANDED_OVER),

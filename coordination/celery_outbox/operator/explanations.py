@@ -35,6 +35,10 @@ _IN_STATE: Final[dict[str, dict[str, Text]]] = {
         SweepReason.UNCONFIRMED: _(
             "Held, because the broker may already have it, and a second copy would run too."
         ),
+        SweepReason.REFUSED: _("Held, because the broker refuses this message."),
+        SweepReason.PARTLY_REFUSED: _(
+            "Held, because a full queue has refused it, and other queues may already have it."
+        ),
     },
     CeleryState.DISCARDED: {
         SweepReason.PURGED: _("Discarded, because Celery has purged its queue."),

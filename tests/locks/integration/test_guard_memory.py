@@ -46,9 +46,10 @@ def test_objects_level_off(name, placement, contexts, tmp_path):
         return after
 
     growth(20)  # fills pools and caches
-    # A leak adds at least one object for each call, in every round.
+    # A leak adds an object of one type for each call, in every round. A background thread that has
+    # stopped while the objects were counted adds a hundred of many types when it starts again.
     for _ in range(ROUNDS):
         grown = growth(CALLS)
-        if grown.total() < CALLS / 2:
+        if max(grown.values()) < CALLS / 2:
             return
     pytest.fail(f"{CALLS} more calls left {grown.total()} objects: {grown.most_common(8)}")

@@ -9,6 +9,7 @@ import os
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 from coordination import runtime
@@ -24,18 +25,22 @@ _DATAGRAM_MAX: Final = 1 << 18
 _STATEMENT: Final = b"statement"
 
 
+class RelayedOperation(Enum):
+    """The methods of `PortableSql` that a task can have the main process call."""
+
+    ROWS = auto()
+    CHANGE = auto()
+    CHANGE_SOON = auto()
+    """The task does not wait for this one."""
+
+
 class RelayedStatement(NamedTuple):
     """A call of `PortableSql`."""
 
     using: str
-    method: str
+    operation: RelayedOperation
     sql: str
     params: dict[str, Any]
-
-    @property
-    def is_awaited(self) -> bool:
-        """Whether the task waits for the result."""
-        return self.method != "change_soon"
 
 
 class Relay:
@@ -102,8 +107,9 @@ class Relay:
             with theirs:
                 socket.send_fds(self._statements_out, [_STATEMENT], [theirs.fileno()])
             ours.settimeout(WAIT_S)
-            _send(ours, tuple(statement))
-            return _receive(ours) if statement.is_awaited else {"value": None}
+            using, operation, sql, params = statement
+            _send(ours, (using, operation.name, sql, params))
+            return {"value": None} if operation is RelayedOperation.CHANGE_SOON else _receive(ours)
 
     # The side of the main process
 
@@ -131,7 +137,9 @@ class Relay:
             for descriptor in descriptors:  # none if this process has too many open files
                 with suppress(OSError, EOFError), socket.socket(fileno=descriptor) as child:
                     child.settimeout(WAIT_S)
-                    _send(child, self._reply_to(RelayedStatement(*_receive(child))))
+                    using, name, sql, params = _receive(child)
+                    statement = RelayedStatement(using, RelayedOperation[name], sql, params)
+                    _send(child, self._reply_to(statement))
 
     def _reply_to(self, statement: RelayedStatement) -> dict[str, Any]:
         try:
@@ -165,13 +173,16 @@ class _RelayedSql(PortableSql):
         self._relay = relay
 
     def rows(self, sql: str, **params: Any) -> list[Row]:
-        return list(self._relay.run(RelayedStatement(self.using, "rows", sql, params)))
+        return list(self._run(RelayedOperation.ROWS, sql, params))
 
     def change(self, sql: str, **params: Any) -> int:
-        return int(self._relay.run(RelayedStatement(self.using, "change", sql, params)))
+        return int(self._run(RelayedOperation.CHANGE, sql, params))
 
     def change_soon(self, sql: str, **params: Any) -> None:
-        self._relay.run(RelayedStatement(self.using, "change_soon", sql, params))
+        self._run(RelayedOperation.CHANGE_SOON, sql, params)
+
+    def _run(self, operation: RelayedOperation, sql: str, params: dict[str, Any]) -> Any:
+        return self._relay.run(RelayedStatement(self.using, operation, sql, params))
 
 
 def _send(peer: socket.socket, value: Any) -> None:

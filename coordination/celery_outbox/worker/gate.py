@@ -6,9 +6,7 @@ row wait here too, so that all keep their order and count against the pool's siz
 
 import logging
 import threading
-from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from typing import Any, Final
@@ -18,15 +16,24 @@ from coordination.celery_outbox.core.row_header import RowHeader
 from coordination.celery_outbox.core.states import LEASE_S
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.worker import killed_runs, requests
+from coordination.celery_outbox.worker.outage import Availability
 from coordination.celery_outbox.worker.paused_queues import PausedQueues
 from coordination.celery_outbox.worker.recorder import (
-    Availability,
     ClaimVerdict,
     DatabaseRecorder,
     NoClaim,
     release_of,
 )
-from coordination.celery_outbox.worker.repository import ClaimRequest, GrantedClaim
+from coordination.celery_outbox.worker.repository import GrantedClaim
+from coordination.celery_outbox.worker.request_states import (
+    PASSED_TO_POOL,
+    UNDECIDED,
+    UNSTARTED,
+    WITH_PROCESS,
+    GatedRequest,
+    GatedRequests,
+    RequestState,
+)
 from coordination.connections import celery_requests
 from coordination.connections.celery_requests import LoopWakeup, PoolOutcome
 from coordination.runtime import clock
@@ -35,22 +42,6 @@ logger = logging.getLogger(__name__)
 
 TICK_S: Final = 1.0
 _numbers: Final = count()
-
-
-@dataclass(slots=True, eq=False)
-class _GatedRequest:
-    request: Any
-    row: RowHeader | None
-    number: int = field(default_factory=lambda: next(_numbers))
-    claim: ClaimRequest | None = None
-    verdict: ClaimVerdict | None = None
-    is_decided: threading.Event | None = None
-    """What the caller waits for, in a pool that Celery feeds with blocking calls."""
-    is_withdrawn: bool = False
-    is_in_pool: bool = False
-    acks_early: bool = False
-    flushed_at: float | None = None
-    """When a broken connection made the pool drop the requests that it had not passed on."""
 
 
 class ClaimGate:
@@ -73,11 +64,8 @@ class ClaimGate:
         self._note_unrecorded = note_unrecorded
         self._paused = PausedQueues(consumer, is_away=self._is_away)
         self._mutex = runtime.reentrant_mutex()
-        self._waiting: deque[_GatedRequest] = deque()
-        self._admitted: set[_GatedRequest] = set()
-        """Each of these has a process of the pool."""
-        self._decided: deque[_GatedRequest] = deque()
-        self._pending_claims: dict[str, _GatedRequest] = {}
+        self._requests = GatedRequests()
+        self._pending_claims: dict[str, GatedRequest] = {}
         """The granted claims without an ending, by owner."""
         self._wakeup: LoopWakeup | None = None
         if not celery_requests.is_fed_by_blocking_calls(consumer):
@@ -101,15 +89,9 @@ class ClaimGate:
             self._timer.cancel()
         self._paused.reset()
         with self._mutex:
-            unstarted = [*self._waiting, *(g for g in self._admitted if not g.is_in_pool)]
-            self._waiting.clear()
-            self._decided.clear()
-            for gated in unstarted:
-                gated.is_withdrawn = True
-                self._admitted.discard(gated)
+            for gated in self._requests.having(*UNSTARTED):
+                self._requests.move(gated, RequestState.DONE)
                 self._release(gated)
-                if gated.is_decided is not None:
-                    gated.is_decided.set()
 
     def shut_down(self) -> None:
         """Undo the claims of the requests that the stopped pool has never started."""
@@ -136,19 +118,19 @@ class ClaimGate:
         if self._paused.has_requeued(request):
             celery_requests.forget(request)
             return
-        gated = _GatedRequest(request, requests.row_of(request.request_dict))
-        if self._wakeup is None:
-            gated.is_decided = threading.Event()
+        row = requests.row_of(request.request_dict)
+        is_decided = threading.Event() if self._wakeup is None else None
+        gated = GatedRequest(request, row, next(_numbers), is_decided)
         with self._mutex:
-            if gated.row is not None and self._is_away(gated.row.using):
+            if row is not None and self._is_away(row.using):
                 self._decide(gated, NoClaim.DATABASE_AWAY)
             else:
-                self._waiting.append(gated)
+                self._requests.move(gated, RequestState.WAITING)
                 self._admit()
-        if gated.is_decided is None:
+        if is_decided is None:
             self._act_on_verdicts()
         else:
-            gated.is_decided.wait()
+            is_decided.wait()
             self._act(gated)
 
     def _tick(self) -> None:
@@ -158,23 +140,21 @@ class ClaimGate:
         self._admit_to_new_processes()
 
     def _admit_to_new_processes(self) -> None:
-        if self._waiting:
+        if self._requests.count(RequestState.WAITING):
             with self._mutex:
                 self._admit()
 
-    def _in_pool(self) -> list[_GatedRequest]:
+    def _in_pool(self) -> list[GatedRequest]:
         with self._mutex:
-            return [
-                each
-                for each in {*self._admitted, *self._pending_claims.values()}
-                if each.is_in_pool
-            ]
+            return self._requests.having(*PASSED_TO_POOL)
 
-    def _check_on(self, gated: _GatedRequest) -> None:
+    def _check_on(self, gated: GatedRequest) -> None:
         """Free the process of a request whose end the pool reports late, or never."""
         consumer, request = self._consumer, gated.request
-        if celery_requests.has_lost_its_process(request):
-            self._free(gated)  # the pool replaces it seconds before it reports the failure
+        with self._mutex:
+            is_in_pool = gated.state is RequestState.IN_POOL
+            if is_in_pool and celery_requests.has_lost_its_process(request):
+                self._requests.move(gated, RequestState.PROCESS_LOST)
         if gated.flushed_at is None:
             return
         if not celery_requests.has_started(request):
@@ -188,30 +168,30 @@ class ClaimGate:
             self._on_pool_outcome(gated, PoolOutcome())
 
     def _act_on_verdicts(self) -> None:
-        while self._decided:
+        while self._requests.count(RequestState.DECIDED):
             with self._mutex:  # which waits for the other verdicts of an outage
-                gated = self._decided.popleft()
-            self._act(gated)
+                gated = self._requests.first(RequestState.DECIDED)
+            if gated is not None:
+                self._act(gated)
 
-    def _act(self, gated: _GatedRequest) -> None:
-        request = gated.request
-        if gated.is_withdrawn:
-            return
-        if gated.row is not None and gated.verdict is NoClaim.DATABASE_AWAY:
-            self._paused.requeue(request, gated.row.using, number=gated.number)
-            celery_requests.forget(request)
-            self._free(gated)
-        elif gated.verdict is NoClaim.SECOND_COPY:
-            if not request.revoked():  # which Celery then reports, although its row has ended
-                name, id_ = request.name, request.id
-                logger.info("Dropped a second copy of the Celery task %s[%s].", name, id_)
-                request.acknowledge()
-            celery_requests.forget(request)
-            self._free(gated)
-        else:
+    def _act(self, gated: GatedRequest) -> None:
+        may_start = isinstance(gated.verdict, GrantedClaim) or gated.verdict is NoClaim.UNRECORDED
+        with self._mutex:
+            if gated.state is not RequestState.DECIDED:  # the connection has ended meanwhile
+                return
+            if may_start:
+                self._requests.move(gated, RequestState.IN_POOL)
+            else:
+                self._finish(gated)
+        if may_start:
             self._pass_to_pool(gated)
+        elif gated.row is not None and gated.verdict is NoClaim.DATABASE_AWAY:
+            self._paused.requeue(gated.request, gated.row.using, number=gated.number)
+            celery_requests.forget(gated.request)
+        else:
+            _drop(gated.request)
 
-    def _pass_to_pool(self, gated: _GatedRequest) -> None:
+    def _pass_to_pool(self, gated: GatedRequest) -> None:
         request = gated.request
         if gated.claim is not None and isinstance(gated.verdict, GrantedClaim):
             gated.acks_early = requests.acks_early(request.task, gated.verdict)
@@ -219,7 +199,6 @@ class ClaimGate:
         elif gated.row is not None:
             request.request_dict[requests.GRANT_KEY] = None
             self._note_unrecorded(gated.row.using)
-        gated.is_in_pool = True
         celery_requests.follow(
             request, partial(self._on_pool_outcome, gated), acks=gated.acks_early
         )
@@ -245,16 +224,15 @@ class ClaimGate:
     def on_database_change(self) -> None:
         """Give back the messages of a database that is away, all at once to keep their order."""
         with self._mutex:
-            undecided = [*self._waiting, *(g for g in self._admitted if g.verdict is None)]
-            for gated in undecided:
+            for gated in self._requests.having(*UNDECIDED):
                 if gated.row is not None and self._is_away(gated.row.using):
                     self._decide(gated, NoClaim.DATABASE_AWAY)
-            self._waiting = deque(gated for gated in self._waiting if gated.verdict is None)
 
     def _admit(self) -> None:
-        while self._waiting and len(self._admitted) < celery_requests.pool_size(self._consumer):
-            gated = self._waiting.popleft()
-            self._admitted.add(gated)
+        while (gated := self._requests.first(RequestState.WAITING)) is not None:
+            if self._requests.count(*WITH_PROCESS) >= celery_requests.pool_size(self._consumer):
+                return
+            self._requests.move(gated, RequestState.CLAIMING)
             recorder = gated.row and self._recorder_of(gated.row.using)
             if not gated.row or not recorder or recorder.availability is Availability.UNUSABLE:
                 self._decide(gated, NoClaim.UNRECORDED)
@@ -263,24 +241,22 @@ class ClaimGate:
                 gated.claim = requests.claim_for(request.task, request.request_dict, gated.row)
                 recorder.claim(gated.claim, partial(self._on_verdict, gated))
 
-    def _on_verdict(self, gated: _GatedRequest, verdict: ClaimVerdict) -> None:
+    def _on_verdict(self, gated: GatedRequest, verdict: ClaimVerdict) -> None:
         with self._mutex:
             if isinstance(verdict, GrantedClaim) and gated.claim is not None:
                 self._pending_claims[gated.claim.owner] = gated
-            if gated.is_withdrawn or gated.verdict is not None:
-                self._release(gated)
-            else:
+            if gated.state is RequestState.CLAIMING:
                 self._decide(gated, verdict)
+            else:
+                self._release(gated)
 
-    def _decide(self, gated: _GatedRequest, verdict: ClaimVerdict) -> None:
+    def _decide(self, gated: GatedRequest, verdict: ClaimVerdict) -> None:
         gated.verdict = verdict
-        if gated.is_decided is not None:
-            gated.is_decided.set()
-        elif self._wakeup is not None:
-            self._decided.append(gated)
+        self._requests.move(gated, RequestState.DECIDED)
+        if self._wakeup is not None:
             self._wakeup.set()
 
-    def _on_pool_outcome(self, gated: _GatedRequest, outcome: PoolOutcome) -> None:
+    def _on_pool_outcome(self, gated: GatedRequest, outcome: PoolOutcome) -> None:
         self._receive_endings()
         row, claim, granted = gated.row, gated.claim, gated.verdict
         if (
@@ -296,16 +272,24 @@ class ClaimGate:
             else:
                 self._pending_claims.pop(claim.owner, None)
                 self._recorder_of(row.using).abandon(claim.owner)
-        self._free(gated)
+        self._finish(gated)
 
-    def _release(self, gated: _GatedRequest) -> None:
+    def _release(self, gated: GatedRequest) -> None:
         if gated.row and gated.claim and gated.claim.owner in self._pending_claims:
             self.end(release_of(gated.claim, gated.row.using))
 
-    def _free(self, gated: _GatedRequest) -> None:
+    def _finish(self, gated: GatedRequest) -> None:
         with self._mutex:
-            self._admitted.discard(gated)
+            self._requests.move(gated, RequestState.DONE)
             self._admit()
 
     def _is_away(self, using: str) -> bool:
         return self._recorder_of(using).availability is Availability.AWAY
+
+
+def _drop(request: Any) -> None:
+    """Acknowledge a message whose row has refused its claim."""
+    if not request.revoked():  # which Celery then reports, although its row has ended
+        logger.info("Dropped a second copy of the Celery task %s[%s].", request.name, request.id)
+        request.acknowledge()
+    celery_requests.forget(request)

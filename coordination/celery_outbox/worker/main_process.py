@@ -1,7 +1,5 @@
 """The outbox in a worker's main process: its parts, and Celery's signals that concern them."""
 
-import math
-from collections import defaultdict
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
@@ -13,26 +11,20 @@ from coordination import conf, runtime
 from coordination.celery_outbox.core.states import CeleryState, LossReason
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.relay import Relay, RelayedStatement
+from coordination.celery_outbox.relay import Relay, RelayedOperation, RelayedStatement
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.worker import requests
 from coordination.celery_outbox.worker.gate import ClaimGate
 from coordination.celery_outbox.worker.leases import WorkerLeases
+from coordination.celery_outbox.worker.outage import Availability
 from coordination.celery_outbox.worker.own_strategies import OwnStrategies
-from coordination.celery_outbox.worker.recorder import Availability, DatabaseRecorder
+from coordination.celery_outbox.worker.recorder import DatabaseRecorder
 from coordination.celery_outbox.worker.reporter import WorkerReporter
 from coordination.celery_outbox.worker.repository import ClaimedMessages
 from coordination.connections import celery_compat, celery_patches
 from coordination.connections.celery_messages import EXPIRED_HEADER
-from coordination.connections.database_errors import DATABASE_ERRORS
-from coordination.exceptions import StoreUnavailable
-from coordination.runtime import clock, deadlines
 
 FIRST_CONTACT_S: Final = 5.0
-STATEMENT_S: Final = 1.0
-"""How long a task that sends another waits for the database."""
-FAILING_S: Final = 5.0
-"""For how long tasks then do not wait at all."""
 
 
 class WorkerOutbox:
@@ -44,9 +36,7 @@ class WorkerOutbox:
         self._leases = WorkerLeases(hostname)
         self._recorders: dict[str, DatabaseRecorder] = {}
         self._recorders_mutex = runtime.mutex()
-        self._statement_mutex = runtime.mutex()
         self._endings_mutex = runtime.reentrant_mutex()  # a cold shutdown runs in a signal handler
-        self._failing_until: dict[str, float] = defaultdict(lambda: -math.inf)
         self._relay = Relay(self._run_for_task, _end)
         self._reporter = WorkerReporter(
             app,
@@ -128,22 +118,15 @@ class WorkerOutbox:
                 _end(ending)
 
     def _run_for_task(self, statement: RelayedStatement) -> Any:
-        using, method, sql, params = statement
-        recorder = self.recorder_of(using)
-        if not statement.is_awaited:
-            return recorder.change_soon(partial(PortableSql(using).change, sql, **params))
-        with self._statement_mutex:
-            is_failing = clock.monotonic() < self._failing_until[using]
-            if is_failing or recorder.availability is not Availability.READY:
-                raise StoreUnavailable(f"This worker cannot write to database {using!r}.")
-            call = partial(getattr(PortableSql(using), method), sql, **params)
-            started_at = clock.monotonic()
-            try:
-                return deadlines.run(call, until=started_at + STATEMENT_S)
-            except DATABASE_ERRORS:
-                if clock.monotonic() > started_at + STATEMENT_S / 2:
-                    self._failing_until[using] = clock.monotonic() + FAILING_S
-                raise
+        using, operation, text, params = statement
+        recorder, sql = self.recorder_of(using), PortableSql(using)
+        match operation:
+            case RelayedOperation.ROWS:
+                return recorder.run_now(partial(sql.rows, text, **params))
+            case RelayedOperation.CHANGE:
+                return recorder.run_now(partial(sql.change, text, **params))
+            case RelayedOperation.CHANGE_SOON:
+                return recorder.change_soon(partial(sql.change, text, **params))
 
 
 _outboxes: Final[dict[Any, WorkerOutbox]] = {}

@@ -10,7 +10,8 @@ from functools import partial
 from typing import Any
 
 from coordination.celery_outbox.worker import requests
-from coordination.celery_outbox.worker.recorder import Availability, DatabaseRecorder
+from coordination.celery_outbox.worker.outage import Availability
+from coordination.celery_outbox.worker.recorder import DatabaseRecorder
 from coordination.celery_outbox.worker.repository import ClaimedMessages
 
 

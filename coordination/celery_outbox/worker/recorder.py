@@ -1,15 +1,16 @@
-"""The thread of a worker's main process that makes all of its changes to one database's rows."""
+"""Makes the changes of a worker's main process, and of its tasks, to one database's rows."""
 
 import logging
 import math
 import threading
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from django.db import connections
 
@@ -17,6 +18,7 @@ from coordination import runtime
 from coordination.celery_outbox import portable_sql
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.run_endings import RunEnding
+from coordination.celery_outbox.worker.outage import Availability, Outage
 from coordination.celery_outbox.worker.repository import (
     ClaimedMessages,
     ClaimRequest,
@@ -30,7 +32,8 @@ from coordination.connections.database_errors import (
     is_unanswered,
 )
 from coordination.connections.database_waits import outlast_outage
-from coordination.runtime import clock
+from coordination.exceptions import StoreUnavailable
+from coordination.runtime import clock, deadlines
 
 logger = logging.getLogger(__name__)
 
@@ -39,8 +42,8 @@ BATCH_SIZE: Final = 100
 RENEW_S: Final = 3.0
 OTHER_CHANGES_S: Final = 0.05
 """How long the changes that no task waits for may delay a claim."""
-READ_ONLY_S: Final = 30.0
-"""How long a database that has become read-only, as in a failover, is still awaited."""
+STATEMENT_S: Final = 1.0
+"""How long a task that sends another waits for the database."""
 RECHECK_S: Final = 10.0
 STOP_S: Final = 3.0
 _UNUSABLE: Final = (ErrorKind.MISSING_SCHEMA, ErrorKind.DENIED)
@@ -53,16 +56,6 @@ _PLAIN: Final = (
     "CELERY_OUTBOX: this worker cannot write to database %r, so it runs its tasks as plain Celery "
     "does, and they are not sent again after a crash: %s"
 )
-
-
-class Availability(Enum):
-    """What a worker can do with the messages whose rows are in a database."""
-
-    READY = auto()
-    AWAY = auto()
-    """It gives them back to the broker."""
-    UNUSABLE = auto()
-    """Waiting would not help, so it runs them as plain Celery does."""
 
 
 class NoClaim(Enum):
@@ -85,16 +78,21 @@ class _PendingClaim:
 
 
 @dataclass(slots=True)
-class UnsavedEnding:
-    """An ending that waits for the database."""
-
+class _UnsavedEnding:
     ending: RunEnding
     since: float
     is_reported: bool = False
 
 
+class RunsToReport(NamedTuple):
+    """What the sweeper would not learn while the database is away."""
+
+    endings: list[RunEnding]
+    running_ids: list[str]
+
+
 class DatabaseRecorder:
-    """Saves endings, and then claims, in batches. No method waits for the database."""
+    """Saves endings, and then claims, in batches. Only `run_now` waits for the database."""
 
     def __init__(
         self,
@@ -105,21 +103,20 @@ class DatabaseRecorder:
     ) -> None:
         """The thread calls `renew` regularly, and `on_change` when `availability` changes."""
         self.using = using
-        self.availability = Availability.READY
         self.renewed_at = -math.inf
         self.open_claims: dict[str, str] = {}
         """The row ids, by owner, of the claims whose endings are not saved yet."""
-        self.endings: deque[UnsavedEnding] = deque()
         self.has_tried = threading.Event()
         """Set once `availability` is known."""
         self._renew = renew
         self._on_change = on_change
+        self._outage = Outage()
+        self._announced = Availability.READY
+        self._endings: deque[_UnsavedEnding] = deque()
         self._claims: deque[_PendingClaim] = deque()
         self._other_changes: deque[Callable[[], object]] = deque()
         self._renew_at = 0.0
-        self._failures = 0
-        self._read_only_since = -math.inf
-        """Infinity while the database is not read-only, and its negative at the first contact."""
+        self._statement_mutex = runtime.mutex()
         self._connection: object = None
         self._wakeup = threading.Event()
         self._stop = threading.Event()
@@ -129,6 +126,11 @@ class DatabaseRecorder:
         else:
             self._give_up("DATABASES has no such PostgreSQL, MySQL or SQLite database")
 
+    @property
+    def availability(self) -> Availability:
+        """What the worker can do with this database's messages."""
+        return self._outage.availability
+
     def claim(self, request: ClaimRequest, on_verdict: Callable[[ClaimVerdict], None]) -> None:
         """Claim a row, after all endings so far. The thread calls `on_verdict`."""
         self._claims.append(_PendingClaim(request, on_verdict))
@@ -136,7 +138,7 @@ class DatabaseRecorder:
 
     def end(self, ending: RunEnding) -> None:
         """Save an ending as soon as the database answers."""
-        self.endings.append(UnsavedEnding(ending, clock.monotonic()))
+        self._endings.append(_UnsavedEnding(ending, clock.monotonic()))
         self._wakeup.set()
 
     def abandon(self, owner: str) -> None:
@@ -148,6 +150,34 @@ class DatabaseRecorder:
         if self.availability is not Availability.UNUSABLE:
             self._other_changes.append(change)
             self._wakeup.set()
+
+    def run_now[T](self, statement: Callable[[], T]) -> T:
+        """Run a statement for which a task waits, on a second connection. Raises its errors."""
+        with self._statement_mutex:
+            started_at = clock.monotonic()
+            if not self._outage.may_task_wait(started_at):
+                raise StoreUnavailable(f"This worker cannot write to database {self.using!r}.")
+            try:
+                return deadlines.run(statement, until=started_at + STATEMENT_S)
+            except DATABASE_ERRORS:
+                if (now := clock.monotonic()) > started_at + STATEMENT_S / 2:
+                    self._outage.note_slow_statement(now)
+                raise
+
+    def has_unreported(self, *, since: float) -> bool:
+        """Return whether an ending from before a time is neither saved nor reported."""
+        return any(not each.is_reported and each.since < since for each in self._endings.copy())
+
+    @contextmanager
+    def take_unreported(self) -> Iterator[RunsToReport]:
+        """Yield what is unsaved. Its endings count as reported, unless the block raises."""
+        unsaved = self._endings.copy()
+        unreported = [each for each in unsaved if not each.is_reported]
+        ended = {each.ending.owner for each in unsaved}
+        running = [id_ for owner, id_ in self.open_claims.copy().items() if owner not in ended]
+        yield RunsToReport([each.ending for each in unreported], running)
+        for each in unreported:
+            each.is_reported = True
 
     def stop(self) -> None:
         """Save what is left and renew once more, unless the database is away."""
@@ -181,7 +211,7 @@ class DatabaseRecorder:
             return
         # A forked child that freed this connection would close it for the parent too.
         self._connection = portable_sql.keep_connection(self.using)
-        if is_due or self._failures:
+        if is_due or self._outage.failures:
             rows.require_writable()
         if self.availability is not Availability.READY:
             self._refuse_claims(NoClaim.DATABASE_AWAY)
@@ -192,14 +222,13 @@ class DatabaseRecorder:
             self.renewed_at = clock.monotonic()
             self._renew_at = self.renewed_at + RENEW_S
         self._make_other_changes(other_changes)
-        self._failures = 0
-        self._read_only_since = math.inf
-        self._become(Availability.READY, _BACK)
+        self._outage.note_success()
+        self._announce(_BACK)
 
     def _save_endings_and_claims(self, rows: ClaimedMessages) -> None:
         # The claims are listed first, so that each follows the ending that has freed its process.
         claims = list(islice(self._claims.copy(), BATCH_SIZE))
-        left = len(self.endings)
+        left = len(self._endings)
         if not claims and not left:
             return
         while left > BATCH_SIZE:
@@ -210,7 +239,7 @@ class DatabaseRecorder:
             self._wakeup.set()
 
     def _save(self, rows: ClaimedMessages, count: int, claims: Sequence[_PendingClaim]) -> None:
-        endings = [unsaved.ending for unsaved in islice(self.endings.copy(), count)]
+        endings = [unsaved.ending for unsaved in islice(self._endings.copy(), count)]
         for claim in claims:
             claim.may_be_applied = True
             self.open_claims[claim.request.owner] = claim.request.id
@@ -221,7 +250,7 @@ class DatabaseRecorder:
             if ending.owner not in ended:
                 self._attempt(partial(rows.finish, ending))
         for ending in endings:
-            self.endings.popleft()
+            self._endings.popleft()
             self.abandon(ending.owner)
         for claim in claims:
             verdict = granted.get(claim.request.owner) or self._claim_alone(rows, claim.request)
@@ -256,24 +285,27 @@ class DatabaseRecorder:
 
     def _fail(self, error: Exception) -> None:
         """Note a failure that time may cure. Raise it if the database is no longer awaited."""
-        now, is_read_only = clock.monotonic(), classify(error) is ErrorKind.READ_ONLY
-        self._read_only_since = min(self._read_only_since, now) if is_read_only else math.inf
-        if self.availability is Availability.UNUSABLE or now > self._read_only_since + READ_ONLY_S:
+        self._outage.note_failure(
+            clock.monotonic(),
+            is_read_only=classify(error) is ErrorKind.READ_ONLY,
+            is_unanswered=is_unanswered(error),
+        )
+        if self.availability is Availability.UNUSABLE:
             raise error
-        self._failures += 1
-        if self._failures == 1 and self.has_tried.is_set() and not is_unanswered(error):
-            return  # one broken connection is no outage
-        self._become(Availability.AWAY, _AWAY, error)
-        self._refuse_claims(NoClaim.DATABASE_AWAY)
+        if self.availability is Availability.AWAY:
+            self._announce(_AWAY, error)
+            self._refuse_claims(NoClaim.DATABASE_AWAY)
 
     def _give_up(self, reason: object) -> None:
-        self._become(Availability.UNUSABLE, _PLAIN, reason)
+        self._outage.give_up()
+        self._announce(_PLAIN, reason)
         self._other_changes.clear()
         self._refuse_claims(NoClaim.UNRECORDED)
 
-    def _become(self, availability: Availability, warning: str, *causes: object) -> None:
-        is_new = availability is not self.availability
-        self.availability = availability
+    def _announce(self, warning: str, *causes: object) -> None:
+        """Log a change of `availability`, and pass it on."""
+        is_new = self.availability is not self._announced
+        self._announced = self.availability
         if is_new:  # before the worker, which waits for `has_tried`, reports that it is ready
             logger.warning(warning, self.using, *causes)
         if not self.has_tried.is_set():

@@ -82,25 +82,20 @@ class WorkerReporter:
 
     def _report_runs(self, recorder: DatabaseRecorder, *, is_last: bool) -> None:
         now, using = clock.monotonic(), recorder.using
-        unsaved = [each for each in recorder.endings.copy() if not each.is_reported]
-        is_ending_overdue = bool(unsaved) and (is_last or now > unsaved[0].since + POLL_S)
+        is_ending_overdue = recorder.has_unreported(since=math.inf if is_last else now - POLL_S)
         is_lease_overdue = now > max(
             recorder.renewed_at + OVERDUE_S, self._runs_at[using] + RENEW_S
         )
         if not is_ending_overdue and not is_lease_overdue:
             return
-        ended = {each.ending.owner for each in recorder.endings.copy()}
-        claimed = [id_ for owner, id_ in recorder.open_claims.copy().items() if owner not in ended]
-        running = sorted(self._leases.running(using, claimed))
-        if unsaved or running:
-            endings = [each.ending for each in unsaved]
-            name = self._leases.name
-            broker_reports.send_runs(
-                self._app, using, worker=name, running=running, endings=endings
-            )
-            self._runs_at[using] = now
-        for each in unsaved:
-            each.is_reported = True
+        with recorder.take_unreported() as (endings, claimed):
+            running = sorted(self._leases.running(using, claimed))
+            if endings or running:
+                name = self._leases.name
+                broker_reports.send_runs(
+                    self._app, using, worker=name, running=running, endings=endings
+                )
+                self._runs_at[using] = now
 
     def _report_unrecorded(self, using: str, *, is_last: bool) -> None:
         # A sighting also accounts for the messages of the following lease.

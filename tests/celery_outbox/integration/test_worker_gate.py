@@ -9,6 +9,7 @@ from celery.exceptions import InvalidTaskError
 from celery.worker import state
 
 from coordination.celery_outbox.worker import main_process
+from coordination.celery_outbox.worker.request_states import RequestState
 from coordination.connections import celery_requests
 from tests.support.celery_outbox.in_process import as_in_production, shop, states
 from tests.support.celery_outbox.stepped_worker import worker
@@ -268,7 +269,7 @@ def test_closing_ends_the_consumers_wait_for_a_blocking_pool(blocking_pool, work
     outbox.send("waiting")
     consumer = threading.Thread(target=worker.submit, args=[worker.next_request()], daemon=True)
     consumer.start()
-    until(lambda: worker.main.gate._waiting)
+    until(lambda: worker.main.gate._requests.count(RequestState.WAITING))
 
     worker.main.gate.close()
 

@@ -8,7 +8,7 @@ from celery.worker import state
 from coordination.celery_outbox import queue_workers
 from coordination.celery_outbox.tables import CeleryWorker
 from coordination.celery_outbox.worker import broker_reports, main_process
-from coordination.celery_outbox.worker.recorder import Availability
+from coordination.celery_outbox.worker.outage import Availability
 from coordination.celery_outbox.worker.repository import ClaimedMessages
 from coordination.connections import celery_mailboxes
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
@@ -204,8 +204,8 @@ def test_read_only_database_is_awaited_for_30_seconds_and_then_tried_every_ten(w
         worker.jobs["ended"].finish()
         become(worker, Availability.AWAY)
         clocks.now_s += 30
-        failures = worker.recorder._failures
-        until(lambda: worker.recorder._failures > failures + 1)
+        failures = worker.recorder._outage.failures
+        until(lambda: worker.recorder._outage.failures > failures + 1)
         clocks.now_s += INSTANT_S
         become(worker, Availability.UNUSABLE)
         until(lambda: worker.recorder._renew_at == clocks.now_s + 10)

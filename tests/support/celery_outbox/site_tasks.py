@@ -282,7 +282,7 @@ def place_order(key, *, commits=True):
 def extend_statement_limit(**_):
     """On a busy machine, a slow statement would make the main process send without a row."""
     if seconds := getattr(settings, "MAIN_STATEMENT_S", None):
-        from coordination.celery_outbox.worker import main_process
+        from coordination.celery_outbox.worker import recorder
 
-        main_process.STATEMENT_S = seconds
+        recorder.STATEMENT_S = seconds
         note("extended the statement limit")

@@ -252,7 +252,7 @@ def _clear_celerys_lists():
 
 @pytest.fixture
 def worker(outbox, clocks, as_in_production, monkeypatch):
-    for module in (busy_time, gate, leases, main_process, recorder, reporter):
+    for module in (busy_time, gate, leases, recorder, reporter):
         monkeypatch.setattr(module, "clock", clocks)
     monkeypatch.setattr(database_waits, "PAUSE_S", 0.01)
     monkeypatch.setattr(reporter, "POLL_S", 1 / 64)

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
+from amqp.exceptions import MessageNacked
 from kombu import Producer
 
 from coordination.runtime import clock
@@ -33,12 +34,23 @@ def drain(connection: Any, *, name: str, handle: Callable[[Any], None]) -> bool:
         try:
             handle(value)
         except BaseException:
-            channel.basic_reject(message.delivery_tag, requeue=True)
+            _give_back(connection, name, message, value)
             raise
         channel.basic_ack(message.delivery_tag)
         if clock.monotonic() > until:
             return False
     return True
+
+
+def _give_back(connection: Any, name: str, message: Any, value: object) -> None:
+    """Return a value to its queue. A quorum queue drops a message that is rejected too often."""
+    channel = connection.default_channel
+    if connection.transport.driver_type == "amqp":
+        with suppress(MessageNacked):
+            put(connection, name=name, value=value)
+            channel.basic_ack(message.delivery_tag)
+            return
+    channel.basic_reject(message.delivery_tag, requeue=True)
 
 
 def declare(connection: Any, name: str) -> int | None:

@@ -1,23 +1,55 @@
-"""A message that nobody consumes, whose absence shows that a Celery broker has lost data."""
+"""A message that nobody consumes, whose absence shows that a Celery broker has lost data.
 
+On RabbitMQ, a policy can also remove that message or its queue. So the marker has two companions:
+
+- A persistent *control* message in a second queue. A restart spares it, and a policy does not.
+- An exchange, which no policy deletes, and which an emptied broker lacks.
+"""
+
+import time
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from enum import Enum, auto
+from typing import Any, Final
 
+from amqp.exceptions import MessageNacked, NotFound
 from kombu import Producer
 from redis import ResponseError
 
 from coordination.connections.celery_mailboxes import declare
+
+RECHECK_S: Final = 0.5
+"""Two queues do not apply a policy in the same instant, so a difference must last this long."""
+_TRANSIENT: Final = 1
+_PERSISTENT: Final = 2
+
+
+class MarkerState(Enum):
+    """What has become of the marker."""
+
+    PRESENT = auto()
+    LOST = auto()
+    """The broker has lost its data or restarted, or has never had a marker."""
+    DROPPED = auto()
+    """A policy may have removed it, so its absence shows nothing."""
+    INCOMPLETE = auto()
+    """It is there, but lacks a companion."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerMarker:
     """What a broker shows of its marker."""
 
-    is_present: bool
+    state: MarkerState
     server_id: str
     """Differs after Redis has restarted from a snapshot, which may hold the marker."""
     evictions: int | None
     """How many keys it has evicted under a policy that can take a queue. None if it hides that."""
+
+    @property
+    def is_present(self) -> bool:
+        """Whether a loss would show, without another `plant`."""
+        return self.state is MarkerState.PRESENT
 
 
 def name_for(node: str) -> str:
@@ -27,21 +59,72 @@ def name_for(node: str) -> str:
 
 def inspect(connection: Any, *, name: str) -> BrokerMarker | None:
     """Look for the marker on a kombu connection. Return None if this broker cannot have one."""
+    if connection.transport.driver_type == "amqp":
+        state = _inspect_rabbitmq(connection, name)
+        return state and BrokerMarker(state=state, server_id="", evictions=0)
     if (count := declare(connection, name)) is None:
         return None
-    if connection.transport.driver_type != "redis":
-        return BrokerMarker(is_present=count > 0, server_id="", evictions=0)
     with connection.default_channel.conn_or_acquire() as client:
-        server_id = str(_info(client, "server").get("run_id", ""))
-        return BrokerMarker(is_present=count > 0, server_id=server_id, evictions=_evictions(client))
+        return BrokerMarker(
+            state=MarkerState.PRESENT if count else MarkerState.LOST,
+            server_id=str(_info(client, "server").get("run_id", "")),
+            evictions=_evictions(client),
+        )
 
 
 def plant(connection: Any, *, name: str) -> None:
     """Publish the marker. It is transient, so that RabbitMQ's restart removes it."""
     declare(connection, name)
-    Producer(connection.default_channel).publish(
-        "Concord's marker", routing_key=name, delivery_mode=1
-    )
+    _publish(connection, name, _TRANSIENT)
+    if connection.transport.driver_type != "amqp":
+        return
+    channel, control = connection.default_channel, _control_of(name)
+    channel.exchange_declare(name, "direct", durable=True, auto_delete=False)
+    if declare(connection, control):
+        channel.queue_purge(control)  # it may precede the policy, and would then never expire
+    # The control must never be alone, so one marker precedes it and another expires after it.
+    _publish(connection, control, _PERSISTENT)
+    _publish(connection, name, _TRANSIENT)
+
+
+def _control_of(name: str) -> str:
+    return f"{name}.control"
+
+
+def _publish(connection: Any, queue: str, delivery_mode: int) -> None:
+    with suppress(MessageNacked):  # a length limit, which the next inspection accounts for
+        Producer(connection.default_channel).publish(
+            "Concord's marker", routing_key=queue, delivery_mode=delivery_mode
+        )
+
+
+def _inspect_rabbitmq(connection: Any, name: str) -> MarkerState | None:
+    state = _read_rabbitmq(connection, name)
+    if state is MarkerState.LOST:
+        time.sleep(RECHECK_S)
+        return _read_rabbitmq(connection, name)
+    return state
+
+
+def _read_rabbitmq(connection: Any, name: str) -> MarkerState | None:
+    # Declaring a queue postpones its expiry. The control comes first, so that it also goes first.
+    if (controls := declare(connection, _control_of(name))) is None:
+        return None
+    channel = connection.default_channel
+    has_queue = has_exchange = False
+    with suppress(NotFound):  # py-amqp then opens the channel again
+        channel.queue_declare(name, passive=True)
+        has_queue = True  # creating it here would erase the sign of a loss before it is recorded
+    if (markers := declare(connection, name) if has_queue else 0) is None:
+        return None
+    with suppress(NotFound):
+        channel.exchange_declare(name, "direct", passive=True)
+        has_exchange = True
+
+    if markers:
+        return MarkerState.PRESENT if controls and has_exchange else MarkerState.INCOMPLETE
+    is_emptied = not (has_queue or has_exchange)
+    return MarkerState.LOST if controls or is_emptied else MarkerState.DROPPED
 
 
 def _evictions(client: Any) -> int | None:

@@ -8,6 +8,7 @@ from coordination.celery_outbox import address_reports, queue_workers
 from coordination.celery_outbox.core.vanishing import BrokerEvidence
 from coordination.connections import celery_addresses, celery_markers
 from coordination.connections.celery_broker import TIMEOUT_S, broker_of
+from coordination.connections.celery_markers import MarkerState
 
 UNWATCHED_US: Final = 60_000_000
 """After this long, the rows of a broker whose sweeper is silent are held."""
@@ -81,31 +82,32 @@ def check_for_loss(app: Any) -> BrokerEvidence:
     """Return what the app's broker has shown of losses, now or earlier.
 
     A message in a queue of its own is the evidence. A purge leaves it, and a flush or a restart
-    does not.
+    does not. Its absence is no evidence if a policy of the broker may have removed it.
     """
     sql, key = queue_workers.own_database(), _key(celery_addresses.of_app(app))
     change = partial(sql.change, key=key)
     if not change(_SEE):
         change(_INSERT)
         change(_SEE)
+    # Read first, or another sweeper's first planting could make the missing marker seem lost.
+    known, of_release_8 = _read(key), _read(conf.current().node)
     broker, name = broker_of(app), celery_markers.name_for(conf.current().node)
     marker = broker.read(partial(celery_markers.inspect, name=name), timeout_s=TIMEOUT_S)
     if marker is None:
         return BrokerEvidence(is_hidden=True)
 
-    known, of_release_8 = _read(key), _read(conf.current().node)
     server_id = marker.server_id or _NO_ID
     last_id = known.server_id if known else ""
     if not last_id and of_release_8:
         last_id = of_release_8.server_id or _NO_ID
-    has_lost = bool(last_id) and not (marker.is_present and last_id == server_id)
+    has_lost = bool(last_id) and (marker.state is MarkerState.LOST or last_id != server_id)
     if has_lost:
         change(_NOTE_LOSS)
     if not marker.is_present:
         broker.read(partial(celery_markers.plant, name=name), timeout_s=TIMEOUT_S)
         if has_lost:  # a further loss before the planting has left no sign
             change(_NOTE_LOSS)
-    if not last_id:
+    if not last_id or marker.state is MarkerState.DROPPED:
         change(_NOTE_START)
     if not known or known.server_id != server_id:
         change(_SET_SERVER, server_id=server_id)

@@ -2,12 +2,12 @@
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable
-from dataclasses import asdict, dataclass
-from typing import Final
+from dataclasses import asdict, dataclass, replace
+from typing import Final, Self
 
 from coordination import conf
 from coordination.celery_outbox.core.derived_ids import derive
-from coordination.celery_outbox.core.loss_rules import HOLD_US, LEASE_US, QueueWorker
+from coordination.celery_outbox.core.loss_rules import HOLD_US, LEASE_US, QueueWorker, RecordKind
 from coordination.celery_outbox.portable_sql import PortableSql
 
 _UPDATE: Final = """
@@ -16,17 +16,18 @@ SET seen_us = {now} - %(ago_us)s, prefetch = %(prefetch)s, is_receiving = %(is_r
 WHERE id {among} AND {unflushed}"""
 _INSERT: Final = """
 {insert} concord_celery_worker
-    (id, node, worker, queue, broker, since_us, seen_us, prefetch, claims, is_receiving)
-VALUES (%(id)s, %(node)s, %(worker)s, %(queue)s, %(broker)s, {now} - %(ago_us)s - %(up_us)s,
-    {now} - %(ago_us)s, %(prefetch)s, %(claims)s, %(is_receiving)s) {unless_present}"""
+    (id, node, kind, worker, queue, broker, since_us, seen_us, prefetch, claims, is_receiving)
+VALUES (%(id)s, %(node)s, %(kind)s, %(worker)s, %(queue)s, %(broker)s,
+    {now} - %(ago_us)s - %(up_us)s, {now} - %(ago_us)s, %(prefetch)s, %(claims)s, %(is_receiving)s)
+{unless_present}"""
 _READ: Final = """
-SELECT queue, broker, id, since_us, seen_us, prefetch, claims, is_receiving, worker
+SELECT queue, broker, kind, id, since_us, seen_us, prefetch, claims, is_receiving, worker
 FROM concord_celery_worker WHERE node = %(node)s"""
-_SILENCE: Final = """
-SELECT {now} - max(seen_us) FROM concord_celery_worker
-WHERE node = %(node)s AND worker = %(worker)s"""
+_OF_WORKERS: Final = f"""
+FROM concord_celery_worker WHERE node = %(node)s AND kind = '{RecordKind.WORKER}'"""
+_SILENCE: Final = f"SELECT {{now}} - max(seen_us) {_OF_WORKERS} AND worker = %(worker)s"
 _FALLEN_SILENT: Final = f"""
-SELECT worker, max(seen_us) FROM concord_celery_worker WHERE node = %(node)s AND claims
+SELECT worker, max(seen_us) {_OF_WORKERS} AND claims
 GROUP BY worker
 HAVING max(seen_us) BETWEEN {{now}} - {HOLD_US + LEASE_US} AND {{now}} - {LEASE_US}"""
 _PRUNE: Final = "DELETE FROM concord_celery_worker WHERE id {among}"
@@ -44,6 +45,32 @@ class WorkerSighting:
     claims: bool = True
     is_receiving: bool
     broker: str = ""
+    kind: RecordKind = RecordKind.WORKER
+    connection: int = 0
+    """Tells a worker's lost connections apart, each of which accounts for its own messages."""
+
+    @classmethod
+    def of_lost_connection(cls, last: Self, *, number: int) -> Self:
+        """Return the evidence that the connection of a worker's last sighting has broken."""
+        return replace(last, kind=RecordKind.LOST_CONNECTION, connection=number, is_receiving=False)
+
+    @classmethod
+    def of_late_poll(cls, worker: Self) -> Self:
+        """Return the evidence that a worker may have lost one message. It counts at once."""
+        return replace(
+            worker, kind=RecordKind.LATE_POLL, ago_us=LEASE_US, prefetch=1, is_receiving=False
+        )
+
+    @classmethod
+    def of_stranger(cls, broker: str) -> Self:
+        """Return the evidence that a worker without Concord consumes from a broker."""
+        kind = RecordKind.STRANGER
+        return cls(kind=kind, worker="", up_us=0, claims=False, is_receiving=True, broker=broker)
+
+    @classmethod
+    def of_sweeper(cls) -> Self:
+        """Return the evidence that a sweeper is running."""
+        return cls(kind=RecordKind.SWEEPER, worker="", up_us=0, is_receiving=False)
 
 
 def own_database(*, is_urgent: bool = False) -> PortableSql:
@@ -55,8 +82,11 @@ def record(
     sighting: WorkerSighting, queues: Iterable[str], *, sql: PortableSql | None = None
 ) -> None:
     """Note that a worker has served these queues."""
-    sql, params = sql or own_database(is_urgent=True), asdict(sighting)
+    sql = sql or own_database(is_urgent=True)
+    params = asdict(sighting) | {"kind": sighting.kind.value}
     seed = f"{conf.current().node} {sighting.worker} {sighting.claims}"
+    if sighting.kind is not RecordKind.WORKER:
+        seed += f" {sighting.kind} {sighting.connection}"
     by_id = {derive(seed, queue): queue for queue in queues}
     if by_id and sql.change(_UPDATE, among=list(by_id), **params) < len(by_id):
         for id_, queue in by_id.items():
@@ -68,16 +98,22 @@ def read(*, other_brokers: Collection[str] = ()) -> tuple[dict[str, list[QueueWo
     sql, workers = own_database(), defaultdict(list)
     now_us = int(sql.value("SELECT {now}"))
     found = [
-        (queue, QueueWorker(*row))
-        for queue, broker, *row in sql.rows(_READ)
+        (queue, QueueWorker(*row)._replace(kind=RecordKind(kind)))
+        for queue, broker, kind, *row in sql.rows(_READ)
         if broker not in other_brokers
     ]
-    alive_us: dict[str, int] = defaultdict(int)
+    alive_us: dict[tuple[RecordKind, str], int] = defaultdict(int)
     for _, worker in found:
-        alive_us[worker.name] = max(alive_us[worker.name], worker.seen_us)
+        alive_us[_subject(worker)] = max(alive_us[_subject(worker)], worker.seen_us)
     for queue, worker in found:
-        workers[queue].append(worker._replace(alive_us=alive_us[worker.name]))
+        workers[queue].append(worker._replace(alive_us=alive_us[_subject(worker)]))
     return workers, now_us
+
+
+def _subject(worker: QueueWorker) -> tuple[RecordKind, str]:
+    """Return what a record shares with those of other queues that show it to be alive."""
+    # A connection that is lost later must not revive the earlier ones.
+    return worker.kind, worker.id if worker.kind is RecordKind.LOST_CONNECTION else worker.name
 
 
 def silence_us(worker: str) -> int:

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any, Final
 
 from django.db import connections
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 
 from coordination import conf
 from coordination.celery_outbox import encryption_contexts
@@ -21,6 +21,7 @@ from coordination.security.value_visits import visit_bytes
 
 PAGE_ROWS: Final = 200
 _WITH_PAYLOAD: Final = (*UNFINISHED, *REPAIRABLE, CeleryState.DISCARDED)
+_IS_RETAINED: Final = ~Q(retained="")
 
 
 def locations() -> list[ValueLocation]:
@@ -28,9 +29,9 @@ def locations() -> list[ValueLocation]:
     found = []
     for using in connections.settings:
         messages = CeleryMessage.objects.using(using).filter(node=conf.current().node)
-        with_payload = messages.filter(state__in=_WITH_PAYLOAD)
+        with_payload = messages.filter(Q(state__in=_WITH_PAYLOAD) | _IS_RETAINED)
         found.append(_location(with_payload, "payload", encryption_contexts.of_payload))
-        with_error = messages.filter(state__in=(*WITH_ERROR, CeleryState.LOST))
+        with_error = messages.filter(Q(state__in=(*WITH_ERROR, CeleryState.LOST)) | _IS_RETAINED)
         found.append(_location(with_error, "failure", encryption_contexts.of_failure))
         found.append(
             _location(InboxRecord.objects.using(using), "result", encryption_contexts.of_result)

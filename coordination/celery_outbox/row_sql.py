@@ -8,6 +8,7 @@ from typing import Final
 from coordination import conf
 from coordination.celery_outbox.core import transitions
 from coordination.celery_outbox.core.loss_rules import LEASE_US
+from coordination.celery_outbox.core.repeats import KEEPS_ARGUMENTS, Retained
 from coordination.celery_outbox.core.states import COPY_DAYS, UNFINISHED, WITH_ERROR, CeleryState
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.connections.postgresql.index_hint import BY_INDEX
@@ -64,12 +65,18 @@ def ending(state: CeleryState) -> str:
         return f"due_us = {{now}}, ended_us = {{now}}, is_suspect = false, state = '{state}'"
     due_us = kept_until("{now}", expects_copy=state in (CeleryState.REVOKED, CeleryState.DISCARDED))
     failed_ttl_us = conf.current().celery_failed_ttl_ms * 1000
-    if not failed_ttl_us or state not in WITH_ERROR:
+    kept_us = f"{{now}} + {failed_ttl_us}"
+    if not failed_ttl_us or state is CeleryState.DISCARDED:
         sets = f"due_us = {due_us}, payload = NULL, failure = NULL"
     elif state is CeleryState.FAILED:
-        sets = f"due_us = {{now}} + {failed_ttl_us}"
+        sets = f"due_us = {kept_us}"
     else:
-        sets = f"due_us = {{least}}({due_us}, {{now}} + {failed_ttl_us}), payload = NULL"
+        sets = f"payload = CASE WHEN retained = '{Retained.MESSAGE}' THEN payload END"
+        if state in WITH_ERROR:
+            due_us = f"{{least}}({due_us}, {kept_us})"
+        else:
+            sets += f", failure = CASE WHEN {KEEPS_ARGUMENTS} THEN failure END"
+        sets += f", due_us = CASE WHEN {KEEPS_ARGUMENTS} THEN {kept_us} ELSE {due_us} END"
     return f"{sets}, ended_us = {{now}}, is_suspect = false, state = '{state}'"
 
 

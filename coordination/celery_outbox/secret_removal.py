@@ -1,11 +1,13 @@
 """Removes a task's hidden values from its row, in the statement that ends the row.
 
 Without ENCRYPTION, such a row loses its payload, so that no release can send it again. Its
-`failure` keeps the masked arguments for the pages.
+`failure` keeps the masked arguments for the pages. The same holds for a repeated task, whose
+arguments also stay if it succeeds.
 """
 
 import json
 import logging
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -14,10 +16,11 @@ from celery import current_app
 
 from coordination import conf
 from coordination.celery_outbox import payloads, stored_calls, stored_failures
+from coordination.celery_outbox.core.repeats import IS_UNDECIDED, Retained
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.outgoing import OWN_STRATEGY_HEADER
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import INDEXED_TABLE
+from coordination.celery_outbox.row_sql import INDEXED_TABLE, has_state
 from coordination.celery_outbox.stored_calls import StoredCall
 from coordination.celery_outbox.stored_failures import StoredFailure
 from coordination.celery_support import application
@@ -35,6 +38,21 @@ ARGUMENT_CHARS_MAX: Final = 20_000
 _READ: Final = f"""
 SELECT task, failure, COALESCE(length(payload), 0), substr(payload, %(start)s, {READ_BYTES})
 FROM {INDEXED_TABLE} WHERE id = %(id)s"""
+SMALL_BYTES: Final = 40_000
+"""A payload up to this size is read together with others."""
+_READ_UNDECIDED: Final = f"""
+SELECT id, task, COALESCE(length(payload), 0), substr(payload, 1, {SMALL_BYTES})
+FROM {INDEXED_TABLE} WHERE id {{among}} AND {IS_UNDECIDED}"""
+_NEXT_TO_SEND: Final = f"""
+SELECT id, {IS_UNDECIDED} AND length(payload) <= {SMALL_BYTES} FROM {INDEXED_TABLE}
+WHERE node = %(node)s AND {has_state(CeleryState.SAVED)} AND due_us BETWEEN %(first_us)s AND {{now}}
+ORDER BY due_us LIMIT %(limit)s"""
+_RETAIN: Final = f"""
+UPDATE {INDEXED_TABLE} SET retained = %(retained)s
+WHERE id {{among}} AND retained = '' AND {{unflushed}}"""
+_RETAIN_MASKED: Final = f"""
+UPDATE {INDEXED_TABLE} SET retained = '{Retained.MASKED}', failure = %(failure)s
+WHERE id = %(id)s AND retained = '' AND payload IS NOT NULL AND {{unflushed}}"""
 
 
 def end_rows(
@@ -65,6 +83,40 @@ def end_rows(
         else:
             unaffected.append(row_id)
     return changed + sql.change_in_batches(statement(""), unaffected, 1_000, **params)
+
+
+def retain_before_sending(sql: PortableSql, *, first_us: int, limit: int) -> None:
+    """Like `retain_arguments` for the next rows that are due, which may end without a worker.
+
+    A large payload is left to the worker, so that it holds up no other message.
+    """
+    due = sql.rows(_NEXT_TO_SEND, first_us=first_us, limit=limit)
+    if ids := [row_id for row_id, is_undecided in due if is_undecided]:
+        retain_arguments(sql, ids)
+
+
+def retain_arguments(sql: PortableSql, row_ids: Sequence[str]) -> None:
+    """Decide what the endings of the repeated ones of these rows keep. Raises `DATABASE_ERRORS`.
+
+    A row keeps its whole payload until it ends, so it can still run.
+    """
+    ids = defaultdict(list)
+    for row_id, name, size, head in sql.rows(_READ_UNDECIDED, among=row_ids):
+        if not conf.current().celery_failed_ttl_ms:
+            ids[Retained.NOTHING].append(row_id)
+            continue
+        call = None
+        if size and not encryption.current_key_id():
+            payload = bytes(head) if size <= SMALL_BYTES else _read_row(sql, row_id)[2]
+            call = _read_call(name, payload, row_id)
+        if call is not None and call.has_secrets:
+            masked = StoredFailure("", is_searched=True, arguments=_shown(call))
+            sql.change(_RETAIN_MASKED, id=row_id, failure=stored_failures.to_column(masked, row_id))
+        else:
+            # Without a payload, an earlier ending may have left the masked arguments.
+            ids[Retained.MESSAGE if size else Retained.MASKED].append(row_id)
+    for retained, of_kind in ids.items():
+        sql.change(_RETAIN, among=of_kind, retained=retained.value)
 
 
 def must_go_with_discard(name: str, payload: bytes, row_id: str) -> bool:
@@ -100,18 +152,18 @@ def _new_columns(
     columns: dict[str, bytes | None] = {"failure": new_failure} if new_failure else {}
     call = _read_call(name, payload, row_id) if payload else None
     failure = _decoded(new_failure or old_failure, row_id)
+    # A run can follow the removal, as when a lost task turns up. A repeated task has them too.
+    arguments = _decoded(old_failure, row_id).arguments
+    failure = failure._replace(arguments=arguments)
     if call is None:
-        # A run can follow the removal, as when a lost task turns up.
-        arguments = _decoded(old_failure, row_id).arguments
-        if not (new_failure and arguments and keeps_payload):
+        if not (new_failure and arguments):
             return columns
-        failure = failure._replace(arguments=arguments)
     elif call.has_secrets and keeps_payload and not encryption.current_key_id():
         columns["payload"] = None
         failure = failure.without(call.secrets or Secrets())._replace(arguments=_shown(call))
-    elif new_failure and call.secrets:
+    elif new_failure and (call.secrets or arguments):
         # The task may have changed the arguments in which its own process has looked for secrets.
-        failure = failure.without(call.secrets)
+        failure = failure.without(call.secrets or Secrets())
     else:
         return columns
     return columns | {"failure": stored_failures.to_column(failure, row_id)}

@@ -39,6 +39,8 @@ class CeleryMessage(models.Model):
     # Whether it seemed lost at the sweeper's last check.
     is_suspect = models.BooleanField(db_default=False)
     may_rerun = models.BooleanField(db_default=False)
+    # A `Retained`: what stays of its arguments when it ends, because it was repeated.
+    retained = ExactTextField(max_length=8, db_default="")
 
     # The token of the sender or the run that has the lease.
     owner = ExactTextField(max_length=32, db_default="")
@@ -83,6 +85,8 @@ class CeleryWorker(models.Model):
 
     id = ExactTextField(primary_key=True, max_length=32)
     node = ExactTextField(max_length=64)
+    # A `RecordKind`.
+    kind = ExactTextField(max_length=16, db_default="worker")
     worker = ExactTextField(max_length=255)
     queue = ExactTextField(max_length=255)
     broker = ExactTextField(max_length=32, db_default="")
@@ -109,10 +113,12 @@ class CeleryBroker(models.Model):
     server_id = ExactTextField(max_length=255)
     # When the sweeper last noticed that the broker had lost data.
     loss_us = models.BigIntegerField()
+    # The last `loss_us` that has an incident.
+    incident_us = models.BigIntegerField(db_default=0)
     # Redis's count of evicted keys, and when the sweeper last saw it change.
     evictions = models.BigIntegerField(db_default=0)
     eviction_us = models.BigIntegerField(db_default=0)
-    # When a sweeper first planted the marker, or 0 if that was a sweeper of release 0.8.
+    # Since when a loss would have shown, or 0 if a sweeper of release 0.8 planted the marker.
     since_us = models.BigIntegerField(db_default=0)
     # When a sweeper last watched this address.
     seen_us = models.BigIntegerField(db_default=0)

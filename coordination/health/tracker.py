@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from coordination.connections.postgresql.pool import Row
+from coordination.health import broker_losses
 from coordination.health.api import read_health
 from coordination.health.causes import DELAY_CAUSES, PROCESS_CAUSES, QUEUE_CAUSES, SERVER_CAUSES
 from coordination.health.server_checks import DEADLINE_MS, database_pool
@@ -218,12 +219,17 @@ class IncidentTracker:
             return
         self._unsaved.clear()
         if found != self._last_rows:
-            for wakeup in self._wakeups:
-                wakeup.notify()
+            self._notify()
         self._last_rows, self._saved_ms = found, now_ms
         for change, cause, subject in found:
             if change != "open":
                 logger.info("incident %s: %s", change, f"{cause} {subject}".strip())
+        if broker_losses.record(self._using):
+            self._notify()
+
+    def _notify(self) -> None:
+        for wakeup in self._wakeups:
+            wakeup.notify()
 
 
 def make_tracker_loop(

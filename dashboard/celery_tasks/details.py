@@ -82,11 +82,15 @@ class CeleryTaskDetail:
         return max(found, key=lambda stored: stored.created_us, default=None)
 
     def without_secrets(self) -> CeleryMessage | None:
-        """Return the newest failed or lost row, if its payload was deleted for its secrets."""
-        ids = [row.id for row in self.rows if row.state in REPAIRABLE][:1]
-        results = read_each(lambda using: list(messages(using).filter(pk__in=ids, payload=None)))
-        found = (stored for rows in results.found.values() for stored in rows)
-        return next(filter(remaining_arguments, found), None)
+        """Return the newest row whose payload was deleted for its secrets."""
+        ids = [row.id for row in self.rows]
+
+        def read(using: str) -> list[CeleryMessage]:
+            return list(messages(using).filter(pk__in=ids, payload=None, failure__isnull=False))
+
+        found = (stored for rows in read_each(read).found.values() for stored in rows)
+        masked = filter(remaining_arguments, found)
+        return max(masked, key=lambda stored: stored.created_us, default=None)
 
     def arguments(self) -> CallArguments | None:
         """Return the unmasked arguments of the row `with_payload`."""

@@ -6,8 +6,8 @@ from typing import Final
 
 from django.db.models import Q
 
-from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.operator.labels import FILTER_LABELS
+from coordination.celery_outbox.operator.listing import is_repeated
 from coordination.celery_outbox.operator.message_filter import CeleryFilter
 from coordination.celery_outbox.operator.shown_states import in_states
 from coordination.celery_outbox.row_changes import messages
@@ -20,10 +20,11 @@ STATES: Final = tuple(map(str, FILTER_LABELS))
 NAME_COLUMNS: Final = {"task": "task", "queue_name": "queue", "error": "error"}
 """The column of each filter key that takes patterns and suggests values."""
 GRAMMAR: Final = FilterGrammar(
-    keys=("state", "task", "id", "queue_name", "error", "is", "window"),
+    keys=("state", "task", "id", "queue_name", "error", "is", "sent_since", "window"),
     choices={"state": STATES, "is": ("resent",)},
     labels={"state": FILTER_LABELS},
     aliases={"status": "state", "queue": "queue_name"},
+    starts=("sent_since",),
     time=TimeSource(column="created_us"),
 )
 
@@ -38,6 +39,7 @@ def to_message_filter(row_filter: RowFilter, using: str) -> CeleryFilter:
         period=Q(*(_condition(term) for term in terms if term.time)),
         states=_named_states(row_filter),
         task_ids=[task_id for values in ids for task_id in values],
+        only_repeated=any(term.key == "is" and not term.negated for term in terms),
         wanted=row_filter.texts,
         unwanted=[term.values[0] for term in terms if term.key == "text" and term.negated],
     )
@@ -61,10 +63,12 @@ def _matches(term: FilterTerm) -> Q:
         return Q(created_us__gte=term.bound_ms() * 1000)
     if term.time:
         return Q(created_us__lt=(term.bound_ms() + 1) * 1000)
+    if term.key == "sent_since":
+        return Q(sent_us__gte=term.bound_ms() * 1000)
     if term.key == "state":
         return in_states(term.values)
     if term.key == "is":
-        return (Q(losses__gt=0) | Q(crashes__gt=0)) & ~Q(state=CeleryState.LOST)
+        return is_repeated()
     if term.key == "id":
         return name_matches(term, "task_id")
     return name_matches(term, NAME_COLUMNS[term.key])

@@ -7,7 +7,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_safe
 
 from coordination import conf
-from coordination.celery_outbox.core.states import WITH_ERROR
+from coordination.celery_outbox.core.states import REPAIRABLE, WITH_ERROR
 from coordination.celery_outbox.operator.arguments import read_arguments, undecoded_type
 from coordination.celery_outbox.operator.explanations import SECRETS_DELETED
 
@@ -75,7 +75,9 @@ def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
         args=arguments and format_value(arguments.args),
         kwargs=arguments and format_value(arguments.kwargs),
         has_payload=stored is not None,
-        resend_obstacle=SECRETS_DELETED if without_secrets else "",
+        resend_obstacle=SECRETS_DELETED
+        if without_secrets and without_secrets.state in REPAIRABLE
+        else "",
         undecoded_type=stored and undecoded_type(stored),
         failures=failures,
         error=failures[0].error

@@ -150,6 +150,7 @@ def filter_keys(grammar: FilterGrammar, queried: Collection[str]) -> list[dict[s
     For the keys in `queried`, the browser requests the values from the server.
     """
     examples = _EXAMPLES | dict.fromkeys(grammar.counts, _COUNT_EXAMPLES)
+    examples |= dict.fromkeys(grammar.starts, _EXAMPLES["since"])
     return [
         {
             "key": key,

@@ -82,6 +82,8 @@ class FilterGrammar:
     """Other names of keys, such as the header of a key's column, and the key that each means."""
     counts: tuple[str, ...] = ()
     """The keys that compare a count, as in `dead:>0`."""
+    starts: tuple[str, ...] = ()
+    """The keys that take a time as `since:` does, for another of the row's timestamps."""
     time: TimeSource | None = None
     """The timestamp that `since:` and `until:` filter on. If None, the list lacks those keys."""
 
@@ -276,7 +278,8 @@ def alternatives(row_filter: RowFilter, grammar: FilterGrammar) -> list[RowFilte
     task's name is more likely to lack its module.
     """
     found = []
-    validated = {WINDOW_KEY, *_AMOUNTS, *TIME_KEYS, *grammar.counts, *grammar.choices}
+    validated = {WINDOW_KEY, *_AMOUNTS, *TIME_KEYS}
+    validated.update(grammar.counts, grammar.starts, grammar.choices)
     for index, term in enumerate(row_filter.terms):
         if term.key not in {"text", "name", *validated}:
             terms = list(row_filter.terms)
@@ -319,7 +322,7 @@ def _read_term(text: str, grammar: FilterGrammar, context: TimeContext) -> tuple
 
 def _match_spaced_value(key: str, text: str, grammar: FilterGrammar) -> re.Match[str] | None:
     """Match a value whose spaces need no quotation marks: a time, or labels such as `in doubt`."""
-    if key in TIME_KEYS:
+    if key in TIME_KEYS or key in grammar.starts:
         return _SPACED_TIME.match(text)
     if key not in grammar.labels:
         return None
@@ -340,6 +343,8 @@ def _keyed_term(key: str, value: str, grammar: FilterGrammar, context: TimeConte
         raise FilterError(_("“{key}:” needs a value.").format(key=key))
     if key in TIME_KEYS:
         return replace(_time_term(key, value, context), time=grammar.time)
+    if key in grammar.starts:
+        return _time_term(key, value, context)
     if key == WINDOW_KEY:
         return _window_term(value)
     if key in _AMOUNTS:
@@ -352,7 +357,7 @@ def _keyed_term(key: str, value: str, grammar: FilterGrammar, context: TimeConte
 
 
 def _time_term(key: str, value: str, context: TimeContext) -> FilterTerm:
-    is_start = key == "since"
+    is_start = key != "until"
     if (ago_ms := parse_ago_ms(value)) is not None:
         return FilterTerm(key=key, values=(value,), above=is_start, amount=ago_ms, relative=True)
     if (at_ms := parse_moment_ms(value, context, is_end=not is_start)) is not None:

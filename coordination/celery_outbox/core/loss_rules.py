@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
+from enum import StrEnum, auto
 from typing import Final, NamedTuple
 
 from coordination.celery_outbox.core.states import LEASE_S
@@ -17,6 +18,20 @@ WORKER_RETENTION_US: Final = 24 * 3600 * 1_000_000
 NEVER: Final = 2**62
 HOSTNAME_MAX: Final = 200
 """How much of its host name a worker's name begins with."""
+
+
+class RecordKind(StrEnum):
+    """The kind of evidence in a row of `concord_celery_worker`."""
+
+    WORKER = auto()
+    LOST_CONNECTION = auto()
+    """A broken connection of a worker. What it had prefetched is as lost as with a dead worker."""
+    LATE_POLL = auto()
+    """A worker's poll of Redis whose reply may have been lost, with one message."""
+    STRANGER = auto()
+    """The workers without Concord, which only Celery's remote control shows. It has no name."""
+    SWEEPER = auto()
+    """A running sweeper. It has no name."""
 
 
 class QueueWorker(NamedTuple):
@@ -35,6 +50,7 @@ class QueueWorker(NamedTuple):
     name: str = ""
     alive_us: int = 0
     """When it was last seen on any queue. It may have stopped consuming from this one."""
+    kind: RecordKind = RecordKind.WORKER
 
     def is_silent(self, now_us: int) -> bool:
         """Return whether its lease on this queue has ended."""

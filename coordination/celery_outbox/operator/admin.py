@@ -16,6 +16,7 @@ from django.utils.translation import gettext_lazy as _
 from coordination import conf
 from coordination.admin_base.columns import AdminColumns, display_value, encodable
 from coordination.admin_base.task_admin import BulkTaskAdmin
+from coordination.celery_outbox.core.states import REPAIRABLE
 from coordination.celery_outbox.operator.explanations import SECRETS_DELETED, explain
 from coordination.celery_outbox.operator.failures import read_traceback
 from coordination.celery_outbox.operator.labels import FILTER_LABELS, STATE_LABELS
@@ -44,7 +45,8 @@ def _argument(name: str) -> Callable[[Any], object]:
 def _reason(row: CeleryMessage) -> str:
     from coordination.celery_outbox.operator.arguments import remaining_arguments
 
-    sentences = [explain(row), SECRETS_DELETED if remaining_arguments(row) else None]
+    lacks_secrets = row.state in REPAIRABLE and remaining_arguments(row)
+    sentences = [explain(row), SECRETS_DELETED if lacks_secrets else None]
     return " ".join(str(sentence) for sentence in sentences if sentence)
 
 
@@ -135,6 +137,23 @@ class CeleryStateFilter(admin.SimpleListFilter):
         return queryset.filter(in_states([state]))
 
 
+class CeleryResentFilter(admin.SimpleListFilter):
+    title = _("repeats")
+    parameter_name = "resent"
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, Text]]:
+        return [("1", _("Sent again or started twice"))]
+
+    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
+        from coordination.celery_outbox.operator.listing import is_repeated
+
+        if not (value := self.value()):
+            return queryset
+        if value != "1":  # an action on all rows must not guess
+            raise IncorrectLookupParameters(value)
+        return queryset.filter(is_repeated())
+
+
 class CeleryDatabaseFilter(admin.SimpleListFilter):
     """Offers each database with rows, if there are several. `get_queryset` applies the choice."""
 
@@ -170,7 +189,12 @@ class CeleryTaskAdmin(BulkTaskAdmin):
         *LISTED.pick("error"),
         *MESSAGE.pick("created_us"),
     )
-    list_filter = (CeleryStateFilter, CeleryDatabaseFilter, *map(MESSAGE.filter, ("queue", "task")))
+    list_filter = (
+        CeleryStateFilter,
+        CeleryResentFilter,
+        CeleryDatabaseFilter,
+        *map(MESSAGE.filter, ("queue", "task")),
+    )
     window_column = "created_us"
     show_facets = admin.ShowFacets.NEVER
     search_fields = ("task_id",)

@@ -42,5 +42,6 @@ def requested_filter(request: HttpRequest, rows: QuerySet[Any]) -> CeleryFilter:
         rows=rows,
         window=requested_window(request),
         states=[state] if (state := request.GET.get("state")) else [],
+        only_repeated=bool(request.GET.get("resent")),
         wanted=admin_search_texts(request.GET.get("q", "")),
     )

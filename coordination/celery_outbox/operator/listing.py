@@ -1,9 +1,9 @@
 """Bounds the lists of rows, counts them, and fixes the rows of an action."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 from django.db import connections
 from django.db.models import BooleanField, Q, QuerySet
@@ -12,8 +12,10 @@ from django.db.models.expressions import RawSQL
 from coordination.admin_base import windows
 from coordination.admin_base.task_actions import TASKS_MAX, TaskSelection
 from coordination.admin_base.windows import Coverage, RowWindow, up_to_cap
+from coordination.celery_outbox.core.repeats import IS_REPEATED
 from coordination.celery_outbox.core.states import REPAIRABLE, UNFINISHED, CeleryState
 from coordination.celery_outbox.operator.labels import FILTER_LABELS
+from coordination.celery_outbox.operator.row_texts import LARGE_COLUMNS
 from coordination.celery_outbox.operator.samples import by_due
 from coordination.celery_outbox.operator.shown_states import (
     PENDING_STATES,
@@ -25,17 +27,47 @@ from coordination.celery_outbox.operator.shown_states import (
 )
 from coordination.celery_outbox.row_changes import messages
 from coordination.celery_outbox.row_sql import TABLE
+from coordination.celery_outbox.tables import CeleryMessage
+
+PAGE_ROWS: Final = 200
+
+
+def is_repeated() -> Q:
+    """Return the condition for the rows that were sent again or started twice."""
+    return Q(RawSQL(IS_REPEATED, (), BooleanField()))  # noqa: S611
+
+
+def repeated_pages(rows: QuerySet[CeleryMessage]) -> Iterator[list[CeleryMessage]]:
+    """Yield those of these rows that were sent again or started twice, newest first."""
+    repeated = rows.filter(is_repeated()).defer(*LARGE_COLUMNS).order_by("-created_us", "-id")
+    remaining = repeated
+    while page := list(remaining[:PAGE_ROWS]):
+        yield page
+        last = page[-1]
+        remaining = repeated.filter(created_us__lte=last.created_us)
+        remaining = remaining.exclude(created_us=last.created_us, id__gte=last.id)
 
 
 def cover(
-    using: str, window: RowWindow, *, period: Q, states: Collection[str], task_ids: Collection[str]
+    using: str,
+    window: RowWindow,
+    *,
+    period: Q,
+    states: Collection[str],
+    task_ids: Collection[str],
+    only_repeated: bool = False,
 ) -> Coverage:
     """Return the rows that a filter searches.
 
-    These are the newest of the period, the latest of each state, and those with one of the ids.
-    Without `states`, it takes those that have arguments, on which an action may run.
+    These are the newest of the period, the latest of each state, the newest repeated ones, and
+    those with one of the ids. Without `states`, it takes those on which an action may run.
     """
     rows = messages(using)
+    repeated = rows.filter(period, is_repeated()).order_by("-created_us")
+    has_index = connections[using].vendor == "postgresql"
+    if only_repeated and has_index:
+        covered = window.cover(repeated, "created_us")
+        return replace(covered, condition=_among([repeated], limit=window.rows))
     newest = window.cover(rows.filter(period), "created_us")
     if not newest.is_partial:
         return newest
@@ -46,6 +78,8 @@ def cover(
     if WAITING in states or RETRYING in states:  # scheduled rows are due later, and would hide them
         parts += (by_due(using, state) for state in UNSTARTED)
     parts.append(rows.filter(period).order_by("-created_us"))
+    if has_index:
+        parts.append(repeated)
     if task_ids:
         parts.append(rows.filter(task_id__in=task_ids).order_by("task_id"))
     return replace(newest, condition=_among(parts, limit=window.rows))

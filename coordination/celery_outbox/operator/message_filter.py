@@ -40,6 +40,8 @@ class CeleryFilter:
     states: Collection[str] = ()
     task_ids: Collection[str] = ()
     """The period, states and ids that the filter names, by which `listing.cover` finds rows."""
+    only_repeated: bool = False
+    """Whether `rows` has only tasks that were sent again or started twice."""
     wanted: Sequence[str] = ()
     unwanted: Sequence[str] = ()
     """The texts that a row's id, name, error or arguments must contain, and must not."""
@@ -53,6 +55,7 @@ class CeleryFilter:
             period=self.period,
             states=self.states,
             task_ids=[*self.task_ids, *self.wanted],
+            only_repeated=self.only_repeated,
         )
 
     @cached_property
@@ -104,7 +107,9 @@ def describe_omissions(filters: Collection[CeleryFilter]) -> str:
 
 class _MessageSearchResult(TaskSearchResult):
     def notices(self) -> list[str]:
-        stored = gettext("Only unfinished, lost, held and failed tasks have arguments to search.")
+        stored = gettext(
+            "Only unfinished, lost, held, failed and resent tasks have arguments to search."
+        )
         return [stored, *super().notices()]
 
 
@@ -119,7 +124,7 @@ def _in_columns(text: str) -> Q:
 def _search(rows: QuerySet[CeleryMessage], search: TaskSearch) -> TaskSearchResult:
     # The rows that need an operator come first, so that a backlog cannot crowd them out.
     ordered = rows.annotate(size=stored_size()).order_by(
-        Case(When(in_states(REPAIRABLE), then=0), default=1),
+        Case(When(in_states(REPAIRABLE), then=0), When(listing.is_repeated(), then=1), default=2),
         "-created_us",
     )
     columns = ordered.values_list("pk", "task_id", "task", "created_us", "size", named=True)
@@ -134,7 +139,7 @@ def _search(rows: QuerySet[CeleryMessage], search: TaskSearch) -> TaskSearchResu
                 key,
                 task_id=batch[key].task_id,
                 name=f"{batch[key].task}\n{texts.error}",
-                line=texts.arguments if texts.has_payload else "",
+                line=texts.arguments if texts.has_payload else texts.arguments or "",
                 chars=texts.size,
             )
     if unsearched := candidates[searched:]:

@@ -21,7 +21,7 @@ def is_needed() -> bool:
 
 def report() -> int:
     """Record that a sweeper is running."""
-    queue_workers.record(WorkerSighting(worker="sweeper", up_us=0, is_receiving=False), [QUEUE])
+    queue_workers.record(WorkerSighting.of_sweeper(), [QUEUE])
     return 0
 
 

@@ -1,10 +1,18 @@
 """Advances the rows of one database whose time has come."""
 
 import logging
+from dataclasses import replace
 from typing import Final
 
+from coordination.celery_outbox import secret_removal
 from coordination.celery_outbox.core.states import CeleryState
-from coordination.celery_outbox.sweeper import discarded_rows, saved_rows, surroundings
+from coordination.celery_outbox.portable_sql import PortableSql
+from coordination.celery_outbox.sweeper import (
+    discarded_rows,
+    saved_rows,
+    surroundings,
+    sweep_states,
+)
 from coordination.celery_outbox.sweeper.broker_records import UNWATCHED_US, BrokerAddresses
 from coordination.celery_outbox.sweeper.due_times import FirstDue
 from coordination.celery_outbox.sweeper.repository import DueMessages
@@ -20,22 +28,24 @@ CHECK_S: Final = 2.0
 CHECK_SHARE: Final = 0.2
 """The largest part of its time that the sweeper spends on checks, rather than on sending."""
 
-_check_at: dict[str, float] = {}
-
 
 def sweep(using: str, first_due: FirstDue, *, now_us: int, batch_size: int) -> int:
     """Find lost messages, send a batch of saved ones and prune. Return the largest batch's size."""
     brokers = surroundings.addresses()
     rows = DueMessages(using, brokers.own)
-    if (started_at := clock.monotonic()) >= _check_at.get(using, 0.0):
+    state = sweep_states.of(using)
+    if (started_at := clock.monotonic()) >= state.check_at:
         try:
             _hold_unwatched(rows, brokers, first_due, now_us)
             _find_lost(rows, brokers, first_due, now_us)
         except (CoordinationError, *DATABASE_ERRORS) as error:  # which must not hold up sending
             logger.warning("Could not search for lost Celery tasks in %r: %s", using, error)
         now = clock.monotonic()
-        _check_at[using] = max(now + CHECK_S, started_at + (now - started_at) / CHECK_SHARE)
+        state.check_at = max(now + CHECK_S, started_at + (now - started_at) / CHECK_SHARE)
     first_saved_us = now_us if first_due.saved_us is None else first_due.saved_us
+    secret_removal.retain_before_sending(
+        PortableSql(using), first_us=first_saved_us, limit=batch_size
+    )
     sent = saved_rows.send(
         using, batch_size=batch_size, brokers=brokers.own, due_after_us=first_saved_us - 1
     )
@@ -85,5 +95,8 @@ def _find_lost(
             )
     if first_due.sent_us is not None and (waiting := rows.waiting_queues()):
         seen = surroundings.read(waiting, brokers)
+        empty_us = sweep_states.of(rows.using).empty_us
+        empty_us |= {queue: now_us for queue in waiting if not seen.depths[queue]}
+        seen = replace(seen, empty_us=empty_us)
         for queue, priorities in waiting.items():
             QueueCheck(rows, queue, priorities, seen, now_us).run()

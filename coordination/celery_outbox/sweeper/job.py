@@ -6,7 +6,7 @@ from typing import Final
 
 from coordination import conf
 from coordination.celery_outbox.row_sql import TABLE
-from coordination.celery_outbox.sweeper import due_times
+from coordination.celery_outbox.sweeper import due_times, sweep_states
 from coordination.celery_outbox.sweeper.due_times import DueSearch
 from coordination.celery_outbox.sweeper.repository import has_outbox
 from coordination.connections.database_errors import DATABASE_ERRORS
@@ -18,8 +18,6 @@ logger = logging.getLogger(__name__)
 
 BATCH_SIZE: Final = 100
 WATCH_S: Final = 3.0
-
-_searches: Final[dict[str, DueSearch]] = {}
 
 
 def job() -> DatabaseJob:
@@ -38,7 +36,7 @@ def step(using: str) -> int:
     """Do one batch of the work that is due in a database, and return its size."""
     if not has_outbox(using):
         return 0
-    first_due, now_us = _searches.setdefault(using, DueSearch(using)).find()
+    first_due, now_us = sweep_states.of(using).search.find()
     if all(due_us is None for due_us in first_due):
         return 0
     # Only now, because this imports Celery.
@@ -49,8 +47,8 @@ def step(using: str) -> int:
 
 def sweep_all() -> None:
     """Do the work that is due in every database."""
-    _searches.clear()
     for using in writable_aliases():
+        sweep_states.of(using).search = DueSearch(using)  # which starts at the oldest row
         try:
             while step(using) >= BATCH_SIZE:
                 pass

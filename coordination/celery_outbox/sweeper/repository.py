@@ -81,7 +81,7 @@ _HELD_BY: Final = f"""
 SELECT id {_SENT} AND due_us BETWEEN {{now}} AND {{now}} + {HOLD_US} AND owner = %(holder)s
 ORDER BY due_us LIMIT %(limit)s"""
 _EXPIRED: Final = " UNION ALL ".join(
-    f"SELECT * FROM (SELECT id, state {_OF_NODE} AND {has_state(state)} AND {_OVERDUE} "
+    f"SELECT * FROM (SELECT id, state, retained {_OF_NODE} AND {has_state(state)} AND {_OVERDUE} "
     f"ORDER BY due_us LIMIT %(limit)s) of_{state}"
     for state in ENDED
 )
@@ -97,10 +97,12 @@ _DISCARD_PURGED: Final = row_sql.update(
 
 
 def _forget_failure_sql() -> str:
-    until_us = row_sql.kept_until("ended_us")
+    until_us = f"""CASE WHEN {has_state(CeleryState.REVOKED)}
+    THEN {row_sql.kept_until("ended_us", expects_copy=True)}
+    ELSE {row_sql.kept_until("ended_us")} END"""
     return f"""
 UPDATE {INDEXED_TABLE} SET due_us = {until_us}, payload = NULL, failure = NULL
-WHERE id {{among}} AND {row_sql.allows(MessageEvent.FORGET_FAILURE)} AND due_us + 0 <= {{now}}
+WHERE id {{among}} AND {row_sql.allows(MessageEvent.PRUNE)} AND due_us + 0 <= {{now}}
     AND {until_us} > {{now}}"""
 
 
@@ -211,10 +213,10 @@ class DueMessages:
         """Delete a batch of the ended rows whose time is up, and return their number."""
         params = {"first_us": first_us, "now_us": now_us, "limit": BATCH_SIZE}
         rows = self._sql.rows(f"{_EXPIRED} LIMIT %(limit)s", **params)
-        if with_error := [id_ for id_, state in rows if state in WITH_ERROR]:
-            self._sql.change(_forget_failure_sql(), among=with_error)
+        if with_texts := [id_ for id_, state, retained in rows if retained or state in WITH_ERROR]:
+            self._sql.change(_forget_failure_sql(), among=with_texts)
         if rows:
-            self._sql.change(_PRUNE, among=[id_ for id_, _ in rows])
+            self._sql.change(_PRUNE, among=[id_ for id_, *_ in rows])
         return len(rows)
 
     def _lane(self, queue: str, priority: int) -> dict[str, Any]:

@@ -2,18 +2,19 @@
 
 import logging
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from celery import current_app
 
 from coordination.celery_outbox import purges, queue_workers
 from coordination.celery_outbox.core import loss_rules
-from coordination.celery_outbox.core.loss_rules import QueueWorker
+from coordination.celery_outbox.core.loss_rules import QueueWorker, RecordKind
 from coordination.celery_outbox.core.vanishing import BrokerEvidence
 from coordination.celery_outbox.queue_workers import WorkerSighting
-from coordination.celery_outbox.sweeper import broker_records
+from coordination.celery_outbox.sweeper import broker_records, sweep_states
 from coordination.celery_outbox.sweeper.broker_records import BrokerAddresses
 from coordination.celery_outbox.sweeper.repository import DueMessages, has_outbox
 from coordination.celery_support import application
@@ -28,12 +29,6 @@ from coordination.workers.types import ProcessKind
 
 logger = logging.getLogger(__name__)
 
-_STRANGER: Final = "without Concord"
-"""The name under which the workers are recorded that only Celery's remote control shows."""
-
-_without_holds: Final[set[tuple[str, int]]] = set()
-"""The silent workers whose holds this process has ended."""
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Surroundings:
@@ -44,6 +39,8 @@ class Surroundings:
     now_us: int
     broker: BrokerEvidence
     purges_us: Mapping[str, int]
+    empty_us: Mapping[str, int] = field(default_factory=dict)
+    """When each queue was last seen empty, by the clock of the database that is checked."""
 
 
 def projects_app() -> Any:
@@ -84,15 +81,16 @@ def find_stranger(queue: str, workers: Sequence[QueueWorker], *, now_us: int) ->
         return None
     if not loss_rules.has_stranger(workers, hostnames, now_us=now_us):
         return None
-    sighting = WorkerSighting(
-        worker=_STRANGER,
-        up_us=0,
+    queue_workers.record(WorkerSighting.of_stranger(celery_addresses.of_app(app)), [queue])
+    return QueueWorker(
+        id="",
+        since_us=now_us,
+        seen_us=now_us,
+        prefetch=0,
         claims=False,
         is_receiving=True,
-        broker=celery_addresses.of_app(app),
+        kind=RecordKind.STRANGER,
     )
-    queue_workers.record(sighting, [queue])
-    return QueueWorker("", now_us, now_us, prefetch=0, claims=False, is_receiving=True)
 
 
 def watch() -> int:
@@ -111,17 +109,14 @@ def watch() -> int:
 
 def _end_holds_of_silent_workers() -> None:
     silent = queue_workers.fallen_silent()
-    _without_holds.intersection_update(silent)
-    for worker in silent - _without_holds:
-        failures = 0
-        for using in writable_aliases():
-            try:
+    for using in writable_aliases():
+        done = sweep_states.of(using).without_holds
+        done.intersection_update(silent)
+        for worker, seen_us in silent - done:
+            with suppress(*DATABASE_ERRORS):  # which the database's own job reports
                 if has_outbox(using):
-                    DueMessages(using).end_holds(queue_workers.holder_token(worker[0]))
-            except DATABASE_ERRORS:  # which the database's own job reports
-                failures += 1
-        if not failures:
-            _without_holds.add(worker)
+                    DueMessages(using).end_holds(queue_workers.holder_token(worker))
+                done.add((worker, seen_us))
 
 
 def _copy_heartbeats() -> None:

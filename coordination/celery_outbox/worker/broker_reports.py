@@ -5,9 +5,8 @@ So a worker that is cut off has no live task repeated, and its death loses no en
 
 import logging
 from collections.abc import Sequence
-from dataclasses import asdict
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from coordination import conf
 from coordination.celery_outbox import queue_workers
@@ -20,6 +19,9 @@ from coordination.connections.database_errors import DATABASE_ERRORS, is_transie
 
 logger = logging.getLogger(__name__)
 
+_REPORTED: Final = ("worker", "up_us", "ago_us", "prefetch", "claims", "is_receiving", "broker")
+"""The fields of a sighting in a report, which is always about a worker itself."""
+
 
 def send_runs(
     app: Any, using: str, *, worker: str, running: Sequence[str], endings: Sequence[RunEnding]
@@ -31,7 +33,8 @@ def send_runs(
 
 def send_sighting(app: Any, using: str, sighting: WorkerSighting, queues: Sequence[str]) -> None:
     """Report a worker that runs a database's messages without claims. Raises as `Broker` does."""
-    _send(app, using, {"sighting": asdict(sighting), "queues": queues})
+    fields = {name: getattr(sighting, name) for name in _REPORTED}
+    _send(app, using, {"sighting": fields, "queues": queues})
 
 
 def apply_all(app: Any, using: str) -> bool:

@@ -154,13 +154,11 @@ class WorkerLeases:
         )
         restarts, last = consumer.restart_count, self._last_sighting
         if last is not None and restarts != self._restarts:
-            # What a broken connection had prefetched is as lost as with a dead worker.
-            broken = replace(last, worker=f"{self.name}:{restarts}", is_receiving=False)
+            broken = WorkerSighting.of_lost_connection(last, number=restarts)
             queue_workers.record(broken, self._all_queues)
         if not is_blocked and celery_compat.poll_delay_s(consumer) > POLL_DELAY_S:
             # kombu replaces a silent connection without telling Celery.
-            silent = replace(sighting, worker=f"{self.name}:poll", prefetch=1, is_receiving=False)
-            queue_workers.record(replace(silent, ago_us=LEASE_US), queues)
+            queue_workers.record(WorkerSighting.of_late_poll(sighting), queues)
         self._restarts = restarts
         self._last_sighting = sighting
         announced = {*queues, *self._all_queues} if self.is_stopping else queues

@@ -13,6 +13,7 @@ from coordination import conf
 from coordination.celery_outbox import row_sql, secret_removal
 from coordination.celery_outbox.core import transitions
 from coordination.celery_outbox.core.reasons import SweepReason
+from coordination.celery_outbox.core.repeats import IS_UNDECIDED
 from coordination.celery_outbox.core.states import CeleryState, LossReason
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.message_runs import OnceRecord
@@ -173,20 +174,29 @@ class ClaimedMessages:
             where += "" if ending.is_flushed else " AND {unflushed}"
             sets = _end_sets(ending.state)
             keeps_error = bool(ending.failure and conf.current().celery_failed_ttl_ms)
-            is_saved = secret_removal.end_rows(
-                self._sql,
-                lambda more: f"UPDATE {INDEXED_TABLE} SET {sets}{more} WHERE {where}",
-                [ending.id],
-                transitions.target(ending.event, ending.state),
-                failure=b64decode(ending.failure),
-                **params,
-            )
+
+            def save(condition: str) -> int:
+                return secret_removal.end_rows(
+                    self._sql,
+                    lambda more: f"UPDATE {INDEXED_TABLE} SET {sets}{more} WHERE {condition}",
+                    [ending.id],
+                    transitions.target(ending.event, ending.state),
+                    failure=b64decode(ending.failure),
+                    **params,
+                )
+
+            # Only a repeated task pays for the search of its arguments.
+            if not (is_saved := save(f"{where} AND NOT {IS_UNDECIDED}")):
+                secret_removal.retain_arguments(self._sql, [ending.id])
+                is_saved = save(where)
             if is_saved and (record := ending.once_record):
                 # Another database's outage must not hold up this one's tasks.
                 _shorten(record, must_succeed=record.using == ending.using, has_failed=keeps_error)
             return
         if ending.event is MessageEvent.RELEASE and not is_late:
             self._sql.change(_FENCE, **params)
+        if ending.event is MessageEvent.END_KILLED:
+            secret_removal.retain_arguments(self._sql, [ending.id])
         event, state = ending.event, ending.state
         secret_removal.end_rows(
             self._sql,
@@ -307,10 +317,11 @@ def _batch_sql(parts: tuple[str, ...], is_flushed: bool, ttl_ms: int, _failed_tt
     """Return the statement for these parts: "claims", "inbox", and the states of endings."""
     inbox_update = [_SHORTEN.format(ttl_ms=ttl_ms)] if "inbox" in parts else []
     parts = tuple(part for part in parts if part != "inbox")
+    may_end = f"{_MAY_END} AND NOT {IS_UNDECIDED}"  # `finish` retains their arguments
     updates = [
         _update_each(part, _CLAIM_SETS, _MAY_CLAIM, _CLAIM_COLUMNS)
         if part == "claims"
-        else _update_each(part, _end_sets(CeleryState(part)), _MAY_END, _END_COLUMNS)
+        else _update_each(part, _end_sets(CeleryState(part)), may_end, _END_COLUMNS)
         for part in parts
     ]
     updates += inbox_update

@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final
+from urllib.parse import urlencode
 
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
@@ -29,6 +30,10 @@ from coordination.translatable import Text, join_sentences
 
 REPORTS_MAX: Final = 200
 """How many of a store's reports the health check reads."""
+BROKER: Final = "broker"
+"""Begins the subject of a loss of the Celery broker's data. See `broker_losses`."""
+RESEND_SLACK_MS: Final = 30_000
+"""One sweeper may send tasks again before another has dated the same loss."""
 
 COLUMNS: Final = f"""id, store, kind, lost, unproven, names, {sql_ms("since")} AS since_ms,
     {sql_ms("until")} AS until_ms, {sql_ms("found_at")} AS found_ms"""
@@ -110,6 +115,8 @@ def summarize(reports: Sequence[Mapping[str, Any]]) -> RawProblem:
 
 def _describe_loss(subject: str, params: Params) -> ProblemDescription:
     holder, name = subject.split(" ", 1) if " " in subject else ("", subject)
+    if holder == BROKER:
+        return _describe_broker_loss(params)
     kinds = params.get("kinds", ())
     titles = _REPLACED_TITLES if kinds == ["replaced"] else _TITLES
     effect: list[Text] = [text for kind, text in KINDS.items() if kind in kinds][:1]
@@ -125,6 +132,28 @@ def _describe_loss(subject: str, params: Params) -> ProblemDescription:
         concord_command("losses"),
         link=PageLink(_("Review and acknowledge"), "incidents", "losses/"),
     )
+
+
+def _describe_broker_loss(params: Params) -> ProblemDescription:
+    terms = ["is:resent"]
+    if "from_ms" in params and "until_ms" in params:
+        terms.append(f"sent_since:{_iso(params['from_ms'] - RESEND_SLACK_MS)}")
+        terms.append(f"until:{_iso(params['until_ms'] + 1000)}")
+    query = urlencode({"q": " ".join(terms)})
+    return ProblemDescription(
+        _("The Celery broker has lost its data or restarted"),
+        _(
+            "The sweeper sends the tasks that have vanished again. Any that it cannot send are "
+            "reported as lost or held."
+        ),
+        _("Check the resent tasks. One that has started twice may have repeated its work."),
+        concord_command("celery-tasks", "--resent"),
+        link=PageLink(_("Review resent tasks"), "celery-tasks", f"?{query}"),
+    )
+
+
+def _iso(ms: int) -> str:
+    return f"{from_us(ms * 1000):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def _find_gaps(

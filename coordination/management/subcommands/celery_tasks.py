@@ -1,4 +1,4 @@
-"""List the unsuccessful or waiting tasks of CELERY_OUTBOX, send them again or discard them."""
+"""List the unsuccessful, waiting or resent tasks of CELERY_OUTBOX, or resend or discard them."""
 
 import json
 import sys
@@ -19,9 +19,13 @@ from coordination.audit.api import record_refusal, system_user
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.operator.databases import in_each
 from coordination.celery_outbox.operator.interventions import AUDIT_OBJECT, change_messages
+from coordination.celery_outbox.operator.listing import repeated_pages
+from coordination.celery_outbox.operator.row_texts import read_texts
+from coordination.celery_outbox.operator.shown_states import in_states
 from coordination.celery_outbox.row_changes import messages
 from coordination.connections.django_db.connecting import one_line
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.timestamps import from_us
 from coordination.management.command_origin import command_origin
 
 _STATES: Final = {
@@ -32,6 +36,17 @@ _STATES: Final = {
 }
 _FILTERS: Final = ("queue", "task", "task_id")
 _COLUMNS: Final = ("database", "state", "queue", "task", "error")
+_RESENT_COLUMNS: Final = (
+    "database",
+    "created",
+    "state",
+    "task",
+    "id",
+    "sends",
+    "starts",
+    "arguments",
+)
+_PROBLEMS: Final = (CeleryState.LOST, CeleryState.HELD, CeleryState.FAILED)
 
 
 @dataclass(slots=True)
@@ -65,6 +80,12 @@ def add_arguments(parser: ArgumentParser) -> None:
         help="Delete the tasks' arguments. They never run, even if the broker still has them, "
         "and end as after Celery's `revoke()`.",
     )
+    actions.add_argument(
+        "--resent",
+        action="store_true",
+        help="List each task that was sent again or started twice, with its masked arguments. "
+        "Without `--state`, it covers every state.",
+    )
     parser.add_argument(
         "--state",
         choices=list(_STATES),
@@ -87,6 +108,9 @@ def handle(options: Mapping[str, Any]) -> int:
     names = options["state"] or ["lost", "held"]
     states = list(dict.fromkeys(state for name in names for state in _STATES[name]))
     filters = {key: options[key] for key in _FILTERS if options[key] is not None}
+    if options["resent"]:
+        condition = Q(**filters) & (in_states(states) if options["state"] else Q())
+        return _list_resent(condition, as_json=options["json"])
     with command_origin():
         if options["action"]:
             _check_action(options, names, filters)
@@ -94,7 +118,8 @@ def handle(options: Mapping[str, Any]) -> int:
         condition = Q(state__in=states, **filters)
         errors = in_each(partial(_find, tasks, condition, with_ids=bool(options["action"]))).errors
         if not options["json"]:
-            sys.stdout.write(_as_text(tasks))
+            groups = sorted(tasks.counts.items())
+            _write_table(("count", *_COLUMNS), [(f"{count:,}", *group) for group, count in groups])
         outcome = _apply(options, tasks, states, filters) if options["action"] else None
     if options["json"]:
         sys.stdout.write(json.dumps(_as_json(tasks, outcome, list(errors)), indent=2) + "\n")
@@ -102,11 +127,52 @@ def handle(options: Mapping[str, Any]) -> int:
         sys.stdout.write(f"{_describe(options['action'], outcome)}\n")
     if outcome is not None and outcome.error is not None:
         raise CommandError(f"{outcome.error} Run the command again.", returncode=2)
+    _require_all_databases(errors)
+    has_problem = any(state in _PROBLEMS for _using, state, *_rest in tasks.counts)
+    return int(has_problem and not options["action"])
+
+
+def _require_all_databases(errors: Mapping[str, Exception]) -> None:
     if errors:
         failures = " ".join(f"{using!r}: {one_line(error)}" for using, error in errors.items())
         raise CommandError(f"The tasks of a database are left out. {failures}", returncode=2)
-    has_problem = any(state not in _STATES["waiting"] for _using, state, *_rest in tasks.counts)
-    return int(has_problem and not options["action"])
+
+
+def _list_resent(condition: Q, *, as_json: bool) -> int:
+    results = in_each(partial(_find_resent, condition))
+    tasks = [task for found in results.found.values() for task in found]
+    if as_json:
+        document = {"tasks": tasks, "changed": 0, "unreadable_databases": list(results.errors)}
+        sys.stdout.write(json.dumps(document, indent=2) + "\n")
+    else:
+        shown = (task | {"arguments": task["arguments"] or "-"} for task in tasks)
+        rows = [[str(task[column]) for column in _RESENT_COLUMNS] for task in shown]
+        _write_table(_RESENT_COLUMNS, rows)
+    _require_all_databases(results.errors)
+    return int(any(task["state"] in _PROBLEMS for task in tasks))
+
+
+def _find_resent(condition: Q, using: str) -> list[dict[str, Any]]:
+    tasks = []
+    for page in repeated_pages(messages(using).filter(condition)):
+        texts = read_texts([row.pk for row in page], using=using)
+        tasks += [
+            {
+                "database": using,
+                "created": from_us(row.created_us).isoformat(timespec="seconds"),
+                "state": row.state,
+                "queue": row.queue,
+                "task": row.task,
+                "id": row.task_id,
+                "sends": row.sends,
+                "starts": row.starts,
+                "reason": row.reason,
+                "arguments": texts[row.pk].arguments,
+            }
+            for row in page
+            if row.pk in texts  # or it was pruned meanwhile
+        ]
+    return tasks
 
 
 def _check_action(
@@ -173,15 +239,13 @@ def _count(count: int) -> str:
     return f"{count:,} task{'' if count == 1 else 's'}"
 
 
-def _as_text(tasks: _MatchingTasks) -> str:
-    if not tasks.counts:
-        return "No task matches.\n"
-    rows: list[tuple[str, ...]] = [("count", *_COLUMNS)]
-    rows += [(f"{count:,}", *group) for group, count in sorted(tasks.counts.items())]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "".join(
-        "  ".join(map(str.ljust, row, widths, strict=True)).rstrip() + "\n" for row in rows
-    )
+def _write_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+    if not rows:
+        sys.stdout.write("No task matches.\n")
+        return
+    widths = [max(map(len, column)) for column in zip(header, *rows, strict=True)]
+    for row in (header, *rows):
+        sys.stdout.write("  ".join(map(str.ljust, row, widths, strict=True)).rstrip() + "\n")
 
 
 def _describe(action: Action, outcome: BulkOutcome) -> str:

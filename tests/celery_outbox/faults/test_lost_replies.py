@@ -11,7 +11,7 @@ from tests.support.celery_outbox.reply_losses import ReplyLosses
 from tests.support.celery_outbox.site import celery_site
 
 REQUESTS = {
-    "writes": r"^PUBLISH|^COMMIT|concord_celery_save|starts = |payload = NULL",
+    "writes": r"^PUBLISH|^COMMIT|concord_celery_save|starts = |payload = (NULL|CASE)",
     "all": r"^PUBLISH|^COMMIT|^BEGIN|concord_celery_(message|save)|concord_inbox",
 }
 CASES = [
@@ -61,7 +61,7 @@ def test_lost_reply_loses_and_doubles_nothing(lossy, requests, way, kind, then):
         assert (states, work) == expected, losses.lost[-1:]
 
     lost = [text for text, _ in losses.lost]
-    for request in ("PUBLISH", "concord_celery_save", "starts = ", "payload = NULL"):
+    for request in ("PUBLISH", "concord_celery_save", "starts = ", "payload = "):
         assert any(request in text for text in lost), lost
 
 

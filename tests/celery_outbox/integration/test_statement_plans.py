@@ -7,6 +7,7 @@ import pytest
 from django.db import connection
 
 from coordination import conf
+from coordination.celery_outbox import secret_removal
 from coordination.celery_outbox.core.loss_rules import QueueWorker
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.core.transitions import MessageEvent
@@ -129,6 +130,10 @@ def actions():
         "other brokers": lambda: due.hold_unwatched(
             CeleryState.SENT, first_us=0, until_us=due.now_us(), watched=[""]
         ),
+        "retain": lambda: secret_removal.retain_before_sending(
+            PortableSql("default"), first_us=0, limit=10
+        ),
+        "retain one": lambda: secret_removal.retain_arguments(PortableSql("default"), ["few1"]),
         "prune": lambda: due.prune(due.now_us()),
         "claim": lambda: claimed.claim(request),
         "renew": lambda: claimed.renew(["few1", "few2"], worker="few1"),

@@ -22,7 +22,7 @@ from coordination.celery_outbox.sweeper import (
     due_times,
     job,
     saved_rows,
-    surroundings,
+    sweep_states,
     vanished_messages,
 )
 from coordination.celery_outbox.tables import CeleryMessage
@@ -156,11 +156,9 @@ def numbered(count, prefix="task"):
 
 @pytest.fixture
 def clocks(shop, monkeypatch):
-    monkeypatch.setattr(due_rows, "_check_at", {})
-    monkeypatch.setattr(job, "_searches", {})
+    monkeypatch.setattr(sweep_states, "_by_alias", {})
     monkeypatch.setattr(vanished_messages, "_empty_us", {})
     monkeypatch.setattr(celery_consumers, "REPLY_S", 0.01)
-    monkeypatch.setattr(surroundings, "_without_holds", set())
     monkeypatch.setattr(portable_sql, "DEADLINE_MS", round(GENEROUS_S * 1000))
     # A test can then assert that a row has not changed, without waiting.
     monkeypatch.setattr(PortableSql, "change_soon", PortableSql.change)

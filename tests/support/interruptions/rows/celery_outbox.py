@@ -15,7 +15,7 @@ from coordination.celery_outbox.once import running
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.sending import consumers, interception, publishing
-from coordination.celery_outbox.sweeper import due_rows, job, surroundings
+from coordination.celery_outbox.sweeper import due_rows, job, surroundings, sweep_states
 from coordination.celery_outbox.tables import CeleryBroker, CeleryMessage, CeleryWorker
 from coordination.connections import database_waits
 from coordination.connections.django_db.deadlines import statement_deadline
@@ -48,7 +48,7 @@ class OutboxScene(Scene):
         consumers.cache.clear()
         self.patch.setattr(due_rows, "CHECK_S", 0.0)
         self.patch.setattr(due_rows, "CHECK_SHARE", 1.0)
-        self.patch.setattr(due_rows, "_check_at", {})
+        self.patch.setattr(sweep_states, "_by_alias", {})
         self.shop = LocalApp(task_default_queue=self.name, result_backend=None)
         self.stack.callback(self.shop.app.close)
         interception.install(self.shop.app)

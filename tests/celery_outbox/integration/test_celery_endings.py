@@ -101,10 +101,12 @@ def test_rejected_task_ends_as_in_celery_and_an_unknown_one_is_kept(site):
 def test_retry_on_worker_lost_replaces_the_message(site):
     if not site.call("hasattr(celery.Task, 'retry_on_worker_lost')"):
         pytest.skip("needs Celery 5.7")
-    site.send("revived", "revived", "revived", crashes=1)
-    site.wait(lambda: site.starts("revived") == 2)
+    task_id = site.send("revived", "revived", "revived", crashes=1)
 
-    assert site.settled("revived") == {"retried": 1, "succeeded": 1}
+    # If the database is slow, the retry's claim may precede its row, which then names no queue.
+    states = "SELECT state FROM concord_celery_message WHERE task_id = %s ORDER BY state"
+    site.wait(lambda: site.sql(states, task_id) == [("retried",), ("succeeded",)], "revived")
+    assert site.starts("revived") == 2
 
 
 @overlapping

@@ -62,6 +62,13 @@ class WorkerSighting:
         )
 
     @classmethod
+    def of_outage(cls, worker: str, *, ago_us: int = 0) -> Self:
+        """Return the evidence that messages have had to wait for a worker's database."""
+        return cls(
+            kind=RecordKind.OUTAGE, worker=worker, up_us=0, ago_us=ago_us, is_receiving=False
+        )
+
+    @classmethod
     def of_stranger(cls, broker: str) -> Self:
         """Return the evidence that a worker without Concord consumes from a broker."""
         kind = RecordKind.STRANGER

@@ -98,7 +98,7 @@ def held_requests(consumer: Any) -> list[Any]:
     """Return the due requests that a worker has prefetched, holds for a rate limit, or runs."""
     from celery.worker import state
 
-    buckets = filter(None, _copy(consumer.task_buckets.values()))
+    buckets = _copy(consumer.concord_buckets)
     limited = [request for bucket in buckets for request, _ in _copy(bucket.contents)]
     return [*limited, *{*_copy(state.reserved_requests), *_copy(state.active_requests)}]
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cache, partial, wraps
 from typing import Any, Final
+from weakref import WeakSet
 
 from coordination.runtime import clock
 from coordination.runtime.patches import python_patches
@@ -338,6 +339,33 @@ def after_cancelling_requests(consumer: Any, callback: Callable[[], None]) -> No
     for name in ("cancel_active_requests", "cancel_all_unacked_requests"):  # the second in 5.5
         if hasattr(consumer, name):
             setattr(consumer, name, _followed_by(getattr(consumer, name), callback))
+
+
+def after_cancelling_queue(consumer: Any, callback: Callable[[str], None]) -> None:
+    """Call `callback` with a queue's name whenever remote control has cancelled its consumer."""
+    cancel = consumer.cancel_task_queue
+
+    def cancel_task_queue(name: str) -> None:
+        cancel(name)
+        aliased = consumer.app.amqp.queues.aliases.get(name)
+        callback(name if aliased is None else aliased.name)
+
+    consumer.cancel_task_queue = cancel_task_queue
+
+
+def remember_rate_limits(consumer: Any) -> None:
+    """List each bucket with waiting requests in `consumer.concord_buckets`.
+
+    `control.rate_limit()` replaces all buckets, and only a timer then knows of the old ones.
+    """
+    consumer.concord_buckets = buckets = WeakSet[Any](filter(None, consumer.task_buckets.values()))
+    schedule = consumer._schedule_bucket_request
+
+    def schedule_bucket_request(bucket: Any) -> None:
+        buckets.add(bucket)
+        schedule(bucket)
+
+    consumer._schedule_bucket_request = schedule_bucket_request
 
 
 def notice_starts_of_dead_processes(consumer: Any) -> None:

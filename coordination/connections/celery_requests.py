@@ -1,7 +1,7 @@
 """What a Celery worker's main process needs to hold a request back, follow it, or return it."""
 
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
@@ -187,7 +187,7 @@ def forget(request: Any) -> None:
         del by_id[request.id]
 
 
-def possible_queues(consumer: Any, request: Any) -> list[Any]:
+def possible_queues(consumer: Any, request: Any, *, paused: Iterable[Any]) -> list[Any]:
     """Return the queue from which a request has come, if the worker still consumes from it.
 
     Only RabbitMQ names it. On another broker, all queues qualify if the route fits none.
@@ -195,7 +195,7 @@ def possible_queues(consumer: Any, request: Any) -> list[Any]:
     route, consumed = request.message.delivery_info, consumer.task_consumer
     if tag := route.get("consumer_tag"):
         return [queue for queue in consumed.queues if consumed._active_tags.get(queue.name) == tag]
-    known = consumer.app.amqp.queues.consume_from.values()
+    known = [*consumed.queues, *paused]
     names = {q.name for q in known if _receives(q, route.get("exchange"), route.get("routing_key"))}
     return [queue for queue in consumed.queues if not names or queue.name in names]
 
@@ -208,6 +208,21 @@ def _receives(queue: Any, exchange: str | None, key: str | None) -> bool:
         and (binding.routing_key == key or binding.exchange.type != "direct")
         for binding in (queue, *queue.bindings)
     )
+
+
+def prefetch_one_more(consumer: Any) -> int:
+    """Raise a worker's prefetch count. Return 1, or 0 if it is unlimited or at its maximum."""
+    before = consumer.qos.value
+    return int(consumer.qos.increment_eventually() - before)
+
+
+def postpone_expiry(consumer: Any, queue_name: str) -> None:
+    """Keep RabbitMQ from deleting a classic queue as unused, which a policy may tell it to do."""
+    connection = consumer.task_consumer.connection
+    if connection.transport.driver_type == "amqp":
+        # A missing queue closes the channel, which therefore must not be the consumer's.
+        with suppress(*connection.channel_errors), connection.channel() as channel:
+            channel.queue_declare(queue_name, passive=True)
 
 
 def awaits_redis_poll(consumer: Any) -> bool:

@@ -111,12 +111,28 @@ def drops_messages(app: Any, queue_name: str) -> bool:
     if (queue := find_queue(app, queue_name)) is None or not is_rabbitmq(app):
         return False
     arguments = _arguments(queue)
-    has_length = not arguments.keys().isdisjoint(("x-max-length", "x-max-length-bytes"))
     return (
-        not arguments.keys().isdisjoint(("x-message-ttl", "x-expires", "x-dead-letter-exchange"))
-        or (has_length and arguments.get("x-overflow") != "reject-publish")
+        _drops_unconsumed(arguments)
+        or "x-dead-letter-exchange" in arguments
         or arguments.get("x-delivery-limit", -1) != -1  # which turns the limit off
     )
+
+
+def outlasts_pause(app: Any, queue: Any) -> bool:
+    """Return whether a queue keeps its messages if a worker returns them and stops consuming."""
+    if not is_rabbitmq(app):
+        return True
+    arguments = _arguments(queue)
+    # A quorum queue has a delivery limit by default, and a stream takes nothing back.
+    is_classic = arguments.get("x-queue-type", "classic") == "classic"
+    is_transient = queue.auto_delete or queue.exclusive
+    return is_classic and not is_transient and not _drops_unconsumed(arguments)
+
+
+def _drops_unconsumed(arguments: Mapping[str, Any]) -> bool:
+    has_length = not arguments.keys().isdisjoint(("x-max-length", "x-max-length-bytes"))
+    has_lifetime = not arguments.keys().isdisjoint(("x-message-ttl", "x-expires"))
+    return has_lifetime or (has_length and arguments.get("x-overflow") != "reject-publish")
 
 
 def is_rabbitmq(app: Any) -> bool:

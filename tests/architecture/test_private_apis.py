@@ -45,7 +45,8 @@ PRIVATE = {
         "celery.fixups.django:DjangoWorkerFixup": "close_cache on_task_postrun on_task_prerun",
         "celery.local:Proxy": "_get_current_object",
         "celery.worker.consumer.consumer:Consumer": (
-            "connection_for_read on_connection_error_after_connected on_ready self.amqheartbeat"
+            "connection_for_read on_connection_error_after_connected on_ready self.amqheartbeat "
+            "cancel_task_queue _schedule_bucket_request"
         ),
         "celery.worker.consumer.control:Control": "self.box",
         "celery.worker.control": "Panel revoke_by_stamped_headers",

@@ -28,6 +28,8 @@ class RecordKind(StrEnum):
     """A broken connection of a worker. What it had prefetched is as lost as with a dead worker."""
     LATE_POLL = auto()
     """A worker's poll of Redis whose reply may have been lost, with one message."""
+    OUTAGE = auto()
+    """A worker has left messages waiting, because it could not reach their database."""
     STRANGER = auto()
     """The workers without Concord, which only Celery's remote control shows. It has no name."""
     SWEEPER = auto()
@@ -74,6 +76,12 @@ def unclaimed_until_us(workers: Sequence[QueueWorker]) -> int:
 def last_crash_us(workers: Sequence[QueueWorker], *, now_us: int) -> int:
     """Return until when a worker may have taken messages that it has not returned, or 0."""
     return max((each.seen_us + LEASE_US for each in workers if each.is_dead(now_us)), default=0)
+
+
+def last_outage_us(workers: Sequence[QueueWorker]) -> int:
+    """Return until when a queue may have dropped messages because a worker had to wait, or 0."""
+    outages = (each for each in workers if each.kind is RecordKind.OUTAGE)
+    return max((each.seen_us + LEASE_US for each in outages), default=0)
 
 
 def is_served(workers: Sequence[QueueWorker], *, now_us: int) -> bool:

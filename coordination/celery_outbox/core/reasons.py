@@ -16,6 +16,8 @@ class SweepReason(StrEnum):
     """The broker does not show whether it has lost data."""
     DATABASE_AWAY = auto()
     """The run of a `@once` task could not reach its database."""
+    RETURNED = auto()
+    """A worker had given it back, or had stopped starting its queue's tasks during an outage."""
     OPERATOR = auto()
 
     # It was held.

@@ -55,3 +55,5 @@ class LossReason(StrEnum):
     """The process that ran it died or fell silent."""
     VANISHED = "MessageVanished"
     """It left the broker, and no worker recorded a start."""
+    RETURNED = "MessageReturned"
+    """A worker has undone its claim. Until then, another may have dropped it as a second copy."""

@@ -36,6 +36,8 @@ class GoneMessage(NamedTuple):
     expires_us: int
     losses: int
     has_payload: bool
+    is_returned: bool
+    """Whether a worker has undone a claim since the last send."""
 
     def precedes(self, time_us: int) -> bool:
         """Return whether it may have been published before a time."""
@@ -108,6 +110,11 @@ class QueueEvidence:
     def crash_us(self) -> int:
         """A dead worker may have taken a message that was sent before this time."""
         return loss_rules.last_crash_us(self.workers, now_us=self.now_us)
+
+    @cached_property
+    def outage_us(self) -> int:
+        """Until this time, a worker without its database has left messages waiting."""
+        return loss_rules.last_outage_us(self.workers)
 
     @cached_property
     def unreported(self) -> int:
@@ -188,13 +195,16 @@ def _decide_alone(
     elif evidence.is_purged(message):
         verdict = MessageVerdict(MessageFate.DISCARD, SweepReason.PURGED)
     elif evidence.may_have_run(message):
-        # Only an operator can tell whether it ran before the broker lost its data.
-        is_in_doubt = follows_loss and not message.eta_us
+        # Only an operator can tell whether it ran, or was lost or dropped as a second copy.
+        is_in_doubt = (follows_loss and not message.eta_us) or message.is_returned
         verdict = MessageVerdict(MessageFate.GIVE_UP if is_in_doubt else MessageFate.HAND_OVER)
     elif follows_loss:
         verdict = MessageVerdict(MessageFate.RESEND, SweepReason.DATA_LOST)
-    elif evidence.has_limit:
-        # Only RabbitMQ has limits, and it returns a dead worker's messages by itself.
+    elif message.is_returned or message.precedes(evidence.outage_us):
+        verdict = MessageVerdict(MessageFate.RESEND, SweepReason.RETURNED)
+    elif evidence.has_limit and not message.losses:
+        # Only RabbitMQ has limits, and it returns a dead worker's messages by itself. But a burst
+        # of resends can exceed a limit that the site's own sends would have kept to.
         verdict = MessageVerdict(MessageFate.DISCARD, SweepReason.QUEUE_LIMIT)
     elif message.eta_us and message.sent_us < evidence.crash_us:
         # No prefetch limit applies to messages with an ETA.

@@ -18,6 +18,9 @@ _SENT_AGAIN: Final[dict[str, Text]] = {
         "Sent again, because it vanished from a broker that does not show its losses."
     ),
     SweepReason.DATABASE_AWAY: _("Sent again, because its run could not reach the database."),
+    SweepReason.RETURNED: _(
+        "Sent again, because it vanished after a worker had given it back or lost the database."
+    ),
     SweepReason.OPERATOR: _("Sent again by an operator."),
 }
 _IN_STATE: Final[dict[str, dict[str, Text]]] = {

@@ -1,12 +1,13 @@
 """Tells Celery of the tasks that an operator has discarded, so that they end as after `revoke()`.
 
-Any process can store their results. A chord needs a worker, which decodes the message and calls the
-errbacks. So the sweeper sends such a message once more, as one that has expired.
+Any process can store their results and send their events. A chord needs a worker, which decodes the
+message and calls the errbacks. So the sweeper sends such a message once more, already expired.
 """
 
 import logging
 import secrets
 from collections.abc import Collection, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from coordination import conf
@@ -19,7 +20,8 @@ from coordination.celery_outbox.row_sql import INDEXED_TABLE, UNREPORTED_US, has
 from coordination.celery_outbox.sending.publishing import BATCH_BYTES
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.sweeper import surroundings
-from coordination.connections import celery_results
+from coordination.connections import celery_events, celery_results
+from coordination.connections.celery_broker import TIMEOUT_S, broker_of
 from coordination.connections.celery_messages import EncodedMessage
 from coordination.exceptions import CoordinationError, DecryptionFailed, Unroutable
 
@@ -97,6 +99,9 @@ def _revoke(using: str, rows: Sequence[_DiscardedRow], sizes: dict[str, int]) ->
             _send_expired(app, row, message)
         if row.task_id in unready:
             revoked.append(row.task_id)
+    if revoked:
+        send = partial(celery_events.send_revoked, app=app, task_ids=revoked)
+        broker_of(app).read(send, timeout_s=TIMEOUT_S)
     celery_results.mark_revoked(app, revoked, REASON)
 
 

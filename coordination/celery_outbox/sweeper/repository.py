@@ -68,7 +68,7 @@ SELECT created_us {_SENT} AND {_IN_LANE} AND sent_us <= %(now_us)s AND eta_us <=
 # The index cannot end this scan at `before_us`, so later rows count towards the limit.
 _GONE: Final = f"""
 SELECT id, is_suspect, created_us, sent_us, seen_us, due_us, eta_us, expires_us, losses,
-    payload IS NOT NULL
+    payload IS NOT NULL, error = '{LossReason.RETURNED}'
 {_SENT} AND {_IN_LANE} AND created_us >= %(from_us)s AND (is_suspect OR due_us <= %(now_us)s)
     AND ({{greatest}}(sent_us, seen_us, eta_us) < %(before_us)s OR created_us >= %(before_us)s)
 {_OLDEST_FIRST} LIMIT %(limit)s"""

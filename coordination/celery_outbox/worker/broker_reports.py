@@ -16,6 +16,7 @@ from coordination.celery_outbox.worker.repository import ClaimedMessages
 from coordination.connections import celery_mailboxes
 from coordination.connections.celery_broker import TIMEOUT_S, broker_of
 from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
+from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
@@ -37,6 +38,12 @@ def send_sighting(app: Any, using: str, sighting: WorkerSighting, queues: Sequen
     _send(app, using, {"sighting": fields, "queues": queues})
 
 
+def send_outage(app: Any, using: str, *, worker: str, queues: Sequence[str]) -> None:
+    """Report a worker whose messages wait for a database. Raises as `Broker` does."""
+    # The sweeper may read this days later, when it first misses a message.
+    _send(app, using, {"outage_ms": clock.time_ms(), "worker": worker, "queues": queues})
+
+
 def apply_all(app: Any, using: str) -> bool:
     """Apply a database's reports for a while. Return whether none is left."""
     drain = partial(celery_mailboxes.drain, name=_mailbox(using), handle=partial(_apply, using))
@@ -56,6 +63,11 @@ def _apply(using: str, report: Any) -> None:
     try:
         if "sighting" in report:
             queue_workers.record(WorkerSighting(**report["sighting"]), report["queues"])
+            return
+        if "outage_ms" in report:
+            ago_us = max(0, clock.time_ms() - report["outage_ms"]) * 1000
+            outage = WorkerSighting.of_outage(report["worker"], ago_us=ago_us)
+            queue_workers.record(outage, report["queues"])
             return
         rows = ClaimedMessages(using)
         rows.renew(report["running"], worker=report["worker"])

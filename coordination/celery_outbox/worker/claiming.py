@@ -63,7 +63,7 @@ def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[st
         return _run(MessageRun(hides_nothing=hides_nothing), partial(run_task, visible))
     claim = requests.granted_claim(request) or _claim_here(task, request, row)
     if claim is None:
-        logger.info("Dropped a second copy of the Celery task %s[%s].", task.name, request["id"])
+        logger.info("Dropped the Celery task %s[%s]: its row refuses it.", task.name, request["id"])
         return celery_compat.ignored_outcome()
     hit("celery.claimed")
     claimed = _ClaimedRun(task, request, row, *claim)
@@ -98,7 +98,7 @@ def _claim_here(
     claim = requests.claim_for(task, request, row)
     call = partial(ClaimedMessages(row.using).claim, claim)
     granted = outlast_outage(call, waiter=f"The Celery task {task.name}")
-    return granted and (claim.owner, granted)
+    return (claim.owner, granted) if isinstance(granted, GrantedClaim) else None
 
 
 def _run(run: MessageRun, run_task: Callable[[], Any]) -> Any:

@@ -16,6 +16,7 @@ from coordination.celery_outbox.core.row_header import RowHeader
 from coordination.celery_outbox.core.states import LEASE_S
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.worker import killed_runs, requests
+from coordination.celery_outbox.worker.kept_requests import KeptRequests
 from coordination.celery_outbox.worker.outage import Availability
 from coordination.celery_outbox.worker.paused_queues import PausedQueues
 from coordination.celery_outbox.worker.recorder import (
@@ -24,7 +25,7 @@ from coordination.celery_outbox.worker.recorder import (
     NoClaim,
     release_of,
 )
-from coordination.celery_outbox.worker.repository import GrantedClaim
+from coordination.celery_outbox.worker.repository import GrantedClaim, Refusal
 from coordination.celery_outbox.worker.request_states import (
     PASSED_TO_POOL,
     UNDECIDED,
@@ -34,7 +35,7 @@ from coordination.celery_outbox.worker.request_states import (
     GatedRequests,
     RequestState,
 )
-from coordination.connections import celery_requests
+from coordination.connections import celery_events, celery_requests
 from coordination.connections.celery_requests import LoopWakeup, PoolOutcome
 from coordination.runtime import clock
 
@@ -55,6 +56,7 @@ class ClaimGate:
         recorder_of: Callable[[str], DatabaseRecorder],
         receive_endings: Callable[[], None],
         note_unrecorded: Callable[[str], None],
+        note_outage: Callable[[str], None],
     ) -> None:
         """`start` passes a request to the pool."""
         self._consumer = consumer
@@ -62,7 +64,11 @@ class ClaimGate:
         self._recorder_of = recorder_of
         self._receive_endings = receive_endings
         self._note_unrecorded = note_unrecorded
+        self._note_outage = note_outage
         self._paused = PausedQueues(consumer, is_away=self._is_away)
+        self._kept = KeptRequests(consumer, is_away=self._is_away, submit=self._resubmit)
+        self._awaited: set[str] = set()
+        """The databases for which a request has been set aside in their present outage."""
         self._mutex = runtime.reentrant_mutex()
         self._requests = GatedRequests()
         self._pending_claims: dict[str, GatedRequest] = {}
@@ -88,6 +94,7 @@ class ClaimGate:
         if self._timer is not None:
             self._timer.cancel()
         self._paused.reset()
+        self._kept.reset()
         with self._mutex:
             for gated in self._requests.having(*UNSTARTED):
                 self._requests.move(gated, RequestState.DONE)
@@ -110,8 +117,8 @@ class ClaimGate:
 
     def receive(self, request: Any, row: RowHeader) -> None:
         """Give a countdown back if its receipt cannot be recorded. Others come to `submit`."""
-        if request.eta and self._is_away(row.using):
-            self._paused.requeue(request, row.using, number=next(_numbers))
+        if request.eta and self._is_away(row.using) and self._paused.may_requeue(request):
+            self._set_aside(request, row.using, number=next(_numbers))
 
     def submit(self, request: Any) -> None:
         """Start a due request once it has a process and, if it needs one, a claim."""
@@ -119,6 +126,15 @@ class ClaimGate:
             celery_requests.forget(request)
             return
         row = requests.row_of(request.request_dict)
+        if row is not None and self._kept.has_any(row.using) and not self._is_away(row.using):
+            self._kept.keep(request, row.using)  # it must not overtake those of the outage
+        else:
+            self._submit(request, row)
+
+    def _resubmit(self, request: Any) -> None:
+        self._submit(request, requests.row_of(request.request_dict))
+
+    def _submit(self, request: Any, row: RowHeader | None) -> None:
         is_decided = threading.Event() if self._wakeup is None else None
         gated = GatedRequest(request, row, next(_numbers), is_decided)
         with self._mutex:
@@ -134,7 +150,13 @@ class ClaimGate:
             self._act(gated)
 
     def _tick(self) -> None:
+        for using in list(self._awaited):
+            if self._is_away(using):
+                self._note_outage(using)
+            else:
+                self._awaited.discard(using)
         self._paused.resume()
+        self._kept.resume()
         for gated in self._in_pool():
             self._check_on(gated)
         self._admit_to_new_processes()
@@ -186,10 +208,19 @@ class ClaimGate:
         if may_start:
             self._pass_to_pool(gated)
         elif gated.row is not None and gated.verdict is NoClaim.DATABASE_AWAY:
-            self._paused.requeue(gated.request, gated.row.using, number=gated.number)
-            celery_requests.forget(gated.request)
+            self._set_aside(gated.request, gated.row.using, number=gated.number)
         else:
-            _drop(gated.request)
+            _drop(gated.request, is_discarded=gated.verdict is Refusal.DISCARDED)
+
+    def _set_aside(self, request: Any, using: str, *, number: int) -> None:
+        """Let a request wait for its database: in its queue, unless that could lose it."""
+        self._awaited.add(using)
+        self._note_outage(using)
+        if self._paused.may_requeue(request):
+            self._paused.requeue(request, using, number=number)
+            celery_requests.forget(request)
+        else:
+            self._kept.keep(request, using)
 
     def _pass_to_pool(self, gated: GatedRequest) -> None:
         request = gated.request
@@ -222,9 +253,9 @@ class ClaimGate:
             self._release(gated)
 
     def on_database_change(self) -> None:
-        """Give back the messages of a database that is away, all at once to keep their order."""
+        """Set the messages of a database that is away aside, all at once to keep their order."""
         with self._mutex:
-            for gated in self._requests.having(*UNDECIDED):
+            for gated in sorted(self._requests.having(*UNDECIDED), key=lambda each: each.number):
                 if gated.row is not None and self._is_away(gated.row.using):
                     self._decide(gated, NoClaim.DATABASE_AWAY)
 
@@ -233,12 +264,12 @@ class ClaimGate:
             if self._requests.count(*WITH_PROCESS) >= celery_requests.pool_size(self._consumer):
                 return
             self._requests.move(gated, RequestState.CLAIMING)
-            recorder = gated.row and self._recorder_of(gated.row.using)
-            if not gated.row or not recorder or recorder.availability is Availability.UNUSABLE:
+            if gated.row is None:
                 self._decide(gated, NoClaim.UNRECORDED)
             else:
                 request = gated.request
                 gated.claim = requests.claim_for(request.task, request.request_dict, gated.row)
+                recorder = self._recorder_of(gated.row.using)
                 recorder.claim(gated.claim, partial(self._on_verdict, gated))
 
     def _on_verdict(self, gated: GatedRequest, verdict: ClaimVerdict) -> None:
@@ -287,9 +318,12 @@ class ClaimGate:
         return self._recorder_of(using).availability is Availability.AWAY
 
 
-def _drop(request: Any) -> None:
+def _drop(request: Any, *, is_discarded: bool) -> None:
     """Acknowledge a message whose row has refused its claim."""
     if not request.revoked():  # which Celery then reports, although its row has ended
-        logger.info("Dropped a second copy of the Celery task %s[%s].", request.name, request.id)
+        kind = "the discarded" if is_discarded else "a second copy of the"
+        logger.info("Dropped %s Celery task %s[%s].", kind, request.name, request.id)
+        if is_discarded:  # a second copy must leave the state of the first alone
+            celery_events.send_revoked_by_worker(request)
         request.acknowledge()
     celery_requests.forget(request)

@@ -59,12 +59,21 @@ class WorkerLeases:
         self._restarts = 0
         self._last_sighting: WorkerSighting | None = None
         self._is_announced = False
+        self._has_outage = False
 
     def note_received(self, row: RowHeader, *, eta: datetime | None = None) -> None:
         """Note that this worker has received a message."""
         self._received[row.using].append(row.id)
         if eta is not None:
             self._countdowns[row.using][row.id] = eta.timestamp()
+
+    def note_outage(self) -> None:
+        """Have the next announcement say that messages have had to wait for a database."""
+        self._has_outage = True
+
+    def note_unrecorded(self) -> None:
+        """Withdraw that evidence, because such messages now run without a claim."""
+        self._has_outage = False
 
     def renew(self, using: str, claimed: Collection[str]) -> None:
         """Renew the leases in a database, where this worker has claimed these rows."""
@@ -103,6 +112,10 @@ class WorkerLeases:
             self._queues = celery_compat.consumed_queues(self.consumer)
             self._all_queues.update(self._queues)
         return self._queues
+
+    def served(self) -> list[str]:
+        """Return the names of all queues from which this worker has consumed, also paused ones."""
+        return sorted({*self.queues(), *self._all_queues})
 
     def up_us(self) -> int:
         """Return for how long this worker has run."""
@@ -159,6 +172,9 @@ class WorkerLeases:
         if not is_blocked and celery_compat.poll_delay_s(consumer) > POLL_DELAY_S:
             # kombu replaces a silent connection without telling Celery.
             queue_workers.record(WorkerSighting.of_late_poll(sighting), queues)
+        if self._has_outage:
+            queue_workers.record(WorkerSighting.of_outage(self.name), self.served())
+            self._has_outage = False
         self._restarts = restarts
         self._last_sighting = sighting
         announced = {*queues, *self._all_queues} if self.is_stopping else queues

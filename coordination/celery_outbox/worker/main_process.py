@@ -21,7 +21,7 @@ from coordination.celery_outbox.worker.own_strategies import OwnStrategies
 from coordination.celery_outbox.worker.recorder import DatabaseRecorder
 from coordination.celery_outbox.worker.reporter import WorkerReporter
 from coordination.celery_outbox.worker.repository import ClaimedMessages
-from coordination.connections import celery_compat, celery_patches
+from coordination.connections import celery_compat, celery_patches, celery_routes
 from coordination.connections.celery_messages import EXPIRED_HEADER
 
 FIRST_CONTACT_S: Final = 5.0
@@ -51,6 +51,7 @@ class WorkerOutbox:
     def connect(self, consumer: Any, start: Callable[[Any], Any]) -> None:
         """Serve a consumer that has connected to its broker. `start` feeds its pool."""
         if self.gate is None:
+            celery_patches.remember_rate_limits(consumer)
             self._leases.consumer = consumer
             self.gate = ClaimGate(
                 consumer,
@@ -58,6 +59,7 @@ class WorkerOutbox:
                 recorder_of=self.recorder_of,
                 receive_endings=self._receive_endings,
                 note_unrecorded=self._reporter.note_unrecorded,
+                note_outage=self._note_outage,
             )
             celery_patches.after_cancelling_requests(consumer, self.gate.cancel_once_tasks)
             celery_patches.outlast_redis_with_unacked(consumer)  # which `@once` can have
@@ -107,6 +109,11 @@ class WorkerOutbox:
 
     def _renew(self, recorder: DatabaseRecorder) -> None:
         self._leases.renew(recorder.using, recorder.open_claims.copy().values())
+
+    def _note_outage(self, using: str) -> None:
+        # Only RabbitMQ drops messages from a queue whose worker has stopped taking them.
+        if celery_routes.is_rabbitmq(self._leases.consumer.app):
+            self._reporter.note_outage(using)
 
     def _on_database_change(self) -> None:
         if self.gate is not None:

@@ -5,12 +5,13 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 from weakref import WeakSet
 
-from coordination.connections import celery_requests
+from coordination.connections import celery_patches, celery_requests, celery_routes
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
 POLL_WAIT_S: Final = 2.0
+_PAUSED: Final = "CELERY_OUTBOX: the queue %r is paused until database %r is back."
 
 
 class _ReturnedRequest(NamedTuple):
@@ -34,6 +35,12 @@ class PausedQueues:
         self._returning: list[_ReturnedRequest] = []
         self._requeued: WeakSet[Any] = WeakSet()
         self._paused: dict[str, _PausedQueue] = {}
+        celery_patches.after_cancelling_queue(consumer, self._forget)
+
+    def may_requeue(self, request: Any) -> bool:
+        """Return whether a request's queue loses nothing if it is paused and takes that back."""
+        app = self._consumer.app
+        return all(celery_routes.outlasts_pause(app, queue) for queue in self._queues_of(request))
 
     def requeue(self, request: Any, using: str, *, number: int) -> None:
         """Pause a request's queue, and put its message back where it was."""
@@ -47,8 +54,8 @@ class PausedQueues:
         return request in self._requeued
 
     def resume(self) -> None:
-        """Consume from the queues whose database is no longer away."""
-        if any(not self._is_away(paused.using) for paused in list(self._paused.values())):
+        """Consume from the queues whose database is back, and keep the others from expiring."""
+        if self._paused:
             self._consumer.call_soon(self._resume)
 
     def reset(self) -> None:
@@ -64,24 +71,27 @@ class PausedQueues:
             return
         # Cancelling a consumer can deliver further messages, which then join the list.
         for _, request, using in self._returning:
-            for queue in celery_requests.possible_queues(self._consumer, request):
+            for queue in self._queues_of(request):
                 self._paused[queue.name] = _PausedQueue(queue, using)
                 self._consumer.task_consumer.cancel_by_queue(queue.name)
-                logger.warning(
-                    "CELERY_OUTBOX: the queue %r is paused until database %r is back.",
-                    *(queue.name, using),
-                )
+                logger.warning(_PAUSED, queue.name, using)
         returning, self._returning = self._returning, []
         for returned in sorted(returning, key=lambda each: each.number, reverse=True):
             celery_requests.return_to_front(returned.request)
 
+    def _queues_of(self, request: Any) -> list[Any]:
+        paused = [each.queue for each in self._paused.values()]
+        return celery_requests.possible_queues(self._consumer, request, paused=paused)
+
     def _resume(self) -> None:
         for name, (queue, using) in list(self._paused.items()):
             if self._is_away(using):
-                continue
-            del self._paused[name]
-            # An operator may have cancelled the queue meanwhile.
-            if name in self._consumer.app.amqp.queues.consume_from:
+                celery_requests.postpone_expiry(self._consumer, name)
+            elif self._paused.pop(name, None):
                 self._consumer.task_consumer.add_queue(queue)
                 self._consumer.task_consumer.consume()
                 logger.info("CELERY_OUTBOX: the queue %r is resumed.", name)
+
+    def _forget(self, name: str) -> None:
+        """Leave a queue alone that an operator has cancelled."""
+        self._paused.pop(name, None)

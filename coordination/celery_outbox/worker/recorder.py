@@ -23,6 +23,7 @@ from coordination.celery_outbox.worker.repository import (
     ClaimedMessages,
     ClaimRequest,
     GrantedClaim,
+    Refusal,
 )
 from coordination.connections.database_errors import (
     DATABASE_ERRORS,
@@ -47,10 +48,11 @@ STATEMENT_S: Final = 1.0
 RECHECK_S: Final = 10.0
 STOP_S: Final = 3.0
 _UNUSABLE: Final = (ErrorKind.MISSING_SCHEMA, ErrorKind.DENIED)
+_READABLE: Final = (ErrorKind.READ_ONLY, ErrorKind.DENIED)
 _BACK: Final = "CELERY_OUTBOX: database %r is back, so its tasks go on."
 _AWAY: Final = (
-    "CELERY_OUTBOX: this worker cannot record tasks in database %r. Until it can, it returns them "
-    "to the broker and pauses their queues. %s"
+    "CELERY_OUTBOX: this worker cannot record tasks in database %r. Until it can, it starts none "
+    "of them. %s"
 )
 _PLAIN: Final = (
     "CELERY_OUTBOX: this worker cannot write to database %r, so it runs its tasks as plain Celery "
@@ -59,15 +61,14 @@ _PLAIN: Final = (
 
 
 class NoClaim(Enum):
-    """Why a message has no `GrantedClaim`."""
+    """Why a message's row could not be asked for a claim."""
 
-    SECOND_COPY = auto()
     DATABASE_AWAY = auto()
     UNRECORDED = auto()
     """It runs without one."""
 
 
-ClaimVerdict = GrantedClaim | NoClaim
+ClaimVerdict = GrantedClaim | Refusal | NoClaim
 
 
 @dataclass(slots=True)
@@ -117,6 +118,7 @@ class DatabaseRecorder:
         self._other_changes: deque[Callable[[], object]] = deque()
         self._renew_at = 0.0
         self._statement_mutex = runtime.mutex()
+        self._can_read = False
         self._connection: object = None
         self._wakeup = threading.Event()
         self._stop = threading.Event()
@@ -132,7 +134,10 @@ class DatabaseRecorder:
         return self._outage.availability
 
     def claim(self, request: ClaimRequest, on_verdict: Callable[[ClaimVerdict], None]) -> None:
-        """Claim a row, after all endings so far. The thread calls `on_verdict`."""
+        """Claim a row, after all endings so far. Any thread may call `on_verdict`."""
+        if self.availability is Availability.UNUSABLE and not self._can_read:
+            on_verdict(NoClaim.UNRECORDED)  # the thread, if there is one, may be busy with a check
+            return
         self._claims.append(_PendingClaim(request, on_verdict))
         self._wakeup.set()
 
@@ -206,14 +211,15 @@ class DatabaseRecorder:
     def _work(self) -> None:
         rows = ClaimedMessages(self.using, is_urgent=True)
         is_due = clock.monotonic() >= self._renew_at
-        if self.availability is Availability.UNUSABLE and not is_due:
-            self._refuse_claims(NoClaim.UNRECORDED)
-            return
+        if self.availability is Availability.UNUSABLE:
+            self._answer_by_reading()
+            if not is_due:
+                return
         # A forked child that freed this connection would close it for the parent too.
         self._connection = portable_sql.keep_connection(self.using)
         if is_due or self._outage.failures:
             rows.require_writable()
-        if self.availability is not Availability.READY:
+        if self.availability is Availability.AWAY:
             self._refuse_claims(NoClaim.DATABASE_AWAY)
         other_changes = len(self._other_changes)
         self._save_endings_and_claims(rows)
@@ -255,13 +261,12 @@ class DatabaseRecorder:
         for claim in claims:
             verdict = granted.get(claim.request.owner) or self._claim_alone(rows, claim.request)
             self._claims.popleft()
-            if isinstance(verdict, NoClaim):
+            if not isinstance(verdict, GrantedClaim):
                 self.abandon(claim.request.owner)
             claim.on_verdict(verdict)
 
     def _claim_alone(self, rows: ClaimedMessages, request: ClaimRequest) -> ClaimVerdict:
-        verdict = self._attempt(lambda: rows.claim(request) or NoClaim.SECOND_COPY)
-        return verdict or NoClaim.UNRECORDED
+        return self._attempt(partial(rows.claim, request)) or NoClaim.UNRECORDED
 
     def _make_other_changes(self, count: int) -> None:
         until = math.inf if self._stop.is_set() else clock.monotonic() + OTHER_CHANGES_S
@@ -300,7 +305,22 @@ class DatabaseRecorder:
         self._outage.give_up()
         self._announce(_PLAIN, reason)
         self._other_changes.clear()
-        self._refuse_claims(NoClaim.UNRECORDED)
+        self._can_read = isinstance(reason, Exception) and classify(reason) in _READABLE
+        self._answer_by_reading()
+
+    def _answer_by_reading(self) -> None:
+        """Let each message run without a claim, unless its row can be read and forbids that."""
+        while self._claims:
+            refusal = self._read_refusal(self._claims[0].request) if self._can_read else None
+            self._refuse_claim(refusal or NoClaim.UNRECORDED)
+
+    def _read_refusal(self, request: ClaimRequest) -> Refusal | None:
+        try:
+            return ClaimedMessages(self.using, is_urgent=True).read_refusal(request)
+        except Exception as error:  # noqa: BLE001 - the task then runs as in plain Celery
+            logger.debug("The worker cannot read its Celery tasks in %r: %s", self.using, error)
+            self._can_read = False  # until the next check, or each task would wait for this error
+            return None
 
     def _announce(self, warning: str, *causes: object) -> None:
         """Log a change of `availability`, and pass it on."""
@@ -315,10 +335,13 @@ class DatabaseRecorder:
 
     def _refuse_claims(self, verdict: NoClaim) -> None:
         while self._claims:
-            claim = self._claims.popleft()
-            if claim.may_be_applied:
-                self.end(release_of(claim.request, self.using))
-            claim.on_verdict(verdict)
+            self._refuse_claim(verdict)
+
+    def _refuse_claim(self, verdict: Refusal | NoClaim) -> None:
+        claim = self._claims.popleft()
+        if claim.may_be_applied:
+            self.end(release_of(claim.request, self.using))
+        claim.on_verdict(verdict)
 
 
 def release_of(request: ClaimRequest, using: str) -> RunEnding:

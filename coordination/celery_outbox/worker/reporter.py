@@ -42,6 +42,9 @@ class WorkerReporter:
         self._receive_endings = receive_endings
         self._unrecorded: set[str] = set()
         """The databases of the messages that have lately arrived, and will run without a claim."""
+        self._in_outage: set[str] = set()
+        """The databases for which messages have lately had to wait."""
+        self._outage_at: dict[str, float] = defaultdict(lambda: -math.inf)
         self._reported_addresses: set[str] = set()
         self._runs_at: dict[str, float] = defaultdict(lambda: -math.inf)
         self._sighting_at: dict[str, float] = defaultdict(lambda: -math.inf)
@@ -55,6 +58,12 @@ class WorkerReporter:
     def note_unrecorded(self, using: str) -> None:
         """Note a message that runs without a claim, so that the sweeper does not send it again."""
         self._unrecorded.add(using)
+        self._leases.note_unrecorded()
+
+    def note_outage(self, using: str) -> None:
+        """Note that messages wait for a database, so that no drop passes for a wanted one."""
+        self._in_outage.add(using)
+        self._leases.note_outage()
 
     def stop(self) -> None:
         """Report what is left."""
@@ -72,6 +81,7 @@ class WorkerReporter:
                 for recorder in self._recorders():
                     self._report_runs(recorder, is_last=is_last)
                     self._report_unrecorded(recorder.using, is_last=is_last)
+                    self._report_outage(recorder.using, is_last=is_last)
                 self._report_addresses()
             except CoordinationError as error:
                 logger.debug("The worker could not report through the broker: %s", error)
@@ -108,6 +118,14 @@ class WorkerReporter:
             broker_reports.send_sighting(self._app, using, sighting, leases.queues())
             self._unrecorded.discard(using)
             self._sighting_at[using] = now
+
+    def _report_outage(self, using: str, *, is_last: bool) -> None:
+        now = clock.monotonic()
+        if using in self._in_outage and (is_last or now > self._outage_at[using] + RENEW_S):
+            leases = self._leases
+            broker_reports.send_outage(self._app, using, worker=leases.name, queues=leases.served())
+            self._in_outage.discard(using)
+            self._outage_at[using] = now
 
     def _report_addresses(self) -> None:
         for address in self._leases.addresses.copy() - self._reported_addresses:

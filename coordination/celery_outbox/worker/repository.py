@@ -6,6 +6,7 @@ from base64 import b64decode
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
+from enum import Enum, auto
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -50,7 +51,11 @@ id = %(id)s AND owner <> %(owner)s AND (
     OR {allows(MessageEvent.CLAIM_REDELIVERED)} AND %(is_redelivered)s AND copy_id = %(copy_id)s)"""
 _CLAIM: Final = f"UPDATE {INDEXED_TABLE} SET {_CLAIM_SETS} WHERE {_MAY_CLAIM}"
 _CLAIMED: Final = "crashes, previous_worker, payload IS NOT NULL"
-_READ: Final = f"SELECT owner, {_CLAIMED} FROM {INDEXED_TABLE} WHERE id = %(id)s"
+_NEVER_RAN: Final = f"starts = 0 AND {row_sql.has_state(CeleryState.DISCARDED)}"
+_READ: Final = f"SELECT owner, {_NEVER_RAN}, {_CLAIMED} FROM {INDEXED_TABLE} WHERE id = %(id)s"
+_READ_REFUSAL: Final = f"""
+SELECT {_NEVER_RAN} FROM {INDEXED_TABLE}
+WHERE id = %(id)s AND owner <> %(owner)s AND NOT ({_MAY_CLAIM})"""
 _INSERT: Final = f"""
 {{insert}} {TABLE} (id, node, task_id, task, retries, queue, priority, state, sends, created_us,
     sent_us, eta_us, expires_us, due_us)
@@ -62,7 +67,8 @@ _CHANGES: Final = {
     MessageEvent.REQUEUE: f"sent_us = {{now}}, due_us = {LEASE_END}",
     MessageEvent.RELEASE: f"""
 starts = starts - 1, started_us = CASE WHEN previous_worker = '' THEN 0 ELSE started_us END,
-worker = previous_worker, is_suspect = false, seen_us = {{now}}, due_us = {LEASE_END}""",
+worker = previous_worker, error = '{LossReason.RETURNED}', is_suspect = false, seen_us = {{now}},
+due_us = {LEASE_END}""",
     MessageEvent.RERUN: """
 crashes = crashes + %(crashes)s, error = %(error)s, reason = %(reason)s, is_suspect = false,
 owner = '', due_us = {now} + %(delay_us)s""",
@@ -87,8 +93,9 @@ WHERE id {{among}} AND {{unflushed}} AND ({allows(MessageEvent.RENEW_WAIT)}
         AND error IN ('', '{LossReason.WORKER}'))"""
 _HOLD: Final = row_sql.update(
     MessageEvent.RENEW_WAIT,
-    """due_us = {greatest}(due_us, {now} + %(hold_us)s), owner = %(holder)s, is_suspect = false,
-    seen_us = {now}, ended_us = 0, error = ''""",
+    f"""due_us = {{greatest}}(due_us, {{now}} + %(hold_us)s), owner = %(holder)s,
+    is_suspect = false, seen_us = {{now}}, ended_us = 0,
+    error = CASE WHEN error = '{LossReason.RETURNED}' THEN error ELSE '' END""",
     where="id {among} AND (is_suspect OR due_us < {now} + %(half_us)s) AND {unflushed}",
 )
 _END_HOLD: Final = row_sql.update(
@@ -143,6 +150,13 @@ class GrantedClaim(NamedTuple):
     """Whether the outbox can send the message again."""
 
 
+class Refusal(Enum):
+    """Why a row does not let a delivered message run."""
+
+    SECOND_COPY = auto()
+    DISCARDED = auto()
+
+
 class ClaimedMessages:
     """The rows of one database, as a worker changes them. Each method is idempotent."""
 
@@ -155,16 +169,23 @@ class ClaimedMessages:
         """Raise the error that a claim would get from this database."""
         self._sql.change(_FENCE, id="", owner="")
 
-    def claim(self, request: ClaimRequest) -> GrantedClaim | None:
-        """Mark a row as running. Return None if this copy must not run."""
+    def claim(self, request: ClaimRequest) -> GrantedClaim | Refusal:
+        """Mark a row as running, unless this copy must not run."""
         sql, params = self._sql, asdict(request)
         while True:
             if rows := sql.change_and_read(_CLAIM, _CLAIMED, where="id = %(id)s", **params):
                 return GrantedClaim(*rows[0])
-            for owner, *columns in sql.rows(_READ, **params):  # a reply may have been lost
-                return GrantedClaim(*columns) if owner == request.owner else None
+            for owner, is_discarded, *columns in sql.rows(_READ, **params):
+                is_own = owner == request.owner  # a reply may have been lost
+                return GrantedClaim(*columns) if is_own else _refusal(is_discarded=is_discarded)
             # A message without a row runs. The sender's INSERT may still arrive, and then fails.
             sql.change(_INSERT, **params)
+
+    def read_refusal(self, request: ClaimRequest) -> Refusal | None:
+        """Return why `claim` would refuse, without writing. A missing row refuses nothing."""
+        for (is_discarded,) in self._sql.rows(_READ_REFUSAL, **asdict(request)):
+            return _refusal(is_discarded=is_discarded)
+        return None
 
     def finish(self, ending: RunEnding, *, is_late: bool = False) -> None:
         """Save an ending. One that `is_late` leaves alone a row that has moved on."""
@@ -284,6 +305,10 @@ class ClaimedMessages:
     def end_holds(self, ids: Sequence[str], *, holder: str) -> None:
         """Shorten the leases of messages that have left a worker without a start."""
         self._sql.change_in_batches(_END_HOLD, ids, BATCH_SIZE, holder=holder)
+
+
+def _refusal(*, is_discarded: bool) -> Refusal:
+    return Refusal.DISCARDED if is_discarded else Refusal.SECOND_COPY
 
 
 def _shorten(record: OnceRecord, *, must_succeed: bool, has_failed: bool) -> None:

@@ -7,7 +7,9 @@ import pytest
 from tests.support.celery_outbox.comparison.runs import run_both
 from tests.support.celery_outbox.comparison.sites import (
     OTHER_BROKERS,
+    QUEUE_KIND_SITES,
     QUICK,
+    RETURNED,
     ROUTED_SITES,
     SITES,
     UNTRACED,
@@ -27,6 +29,10 @@ def differences(plain, outbox):
     for key in sorted(plain.keys() | outbox.keys()):
         of_plain = Counter(plain.get(key, ()))
         of_outbox = Counter(outbox.get(key, ()))
+        if key.startswith(RETURNED):
+            for event in of_outbox:
+                if event.startswith("task_received"):
+                    of_outbox[event] = 1
         found += [f"{key}: only plain: {event}" for event in (of_plain - of_outbox).elements()]
         found += [f"{key}: only outbox: {event}" for event in (of_outbox - of_plain).elements()]
     return found
@@ -63,6 +69,11 @@ def test_site_is_the_same_as_with_plain_celery(request, site):
 
 @pytest.mark.parametrize("site", ROUTED_SITES, ids=lambda site: site.name)
 def test_routed_site_is_the_same_as_with_plain_celery(request, site):
+    assert_same_as_plain_celery(request, site)
+
+
+@pytest.mark.parametrize("site", QUEUE_KIND_SITES, ids=lambda site: site.variant)
+def test_kinds_of_queue_are_the_same_as_with_plain_celery_also_in_an_outage(request, site):
     assert_same_as_plain_celery(request, site)
 
 

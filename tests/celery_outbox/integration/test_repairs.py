@@ -1,6 +1,9 @@
 """An operator sends failed tasks again and discards waiting ones, beside real workers."""
 
+from contextlib import suppress
+
 import pytest
+from celery import Celery
 
 from tests.support.celery_outbox.site_scenarios import ON_EACH_BROKER, overlapping
 
@@ -113,6 +116,27 @@ def test_what_argsrepr_hides_stays_hidden_in_retries_and_errors(site):
 
     assert "83155" not in str(shown)
     assert (shown[1][0], shown[1][2]) == ("LookupError: [redacted] is not repaired", "(***)")
+
+
+@overlapping
+def test_discard_of_a_task_that_no_worker_has_reaches_celerys_events(site):
+    task_id, events = site.send("plain", "unheard", "idle.events"), []
+    with (
+        Celery(broker=site.broker.url, set_as_current=False) as app,
+        app.connection() as connection,
+    ):
+        receiver = app.events.Receiver(connection, handlers={"task-revoked": events.append})
+
+        def receive():
+            with suppress(TimeoutError):
+                listening.drain_events(timeout=0.2)
+            return task_id in (event["uuid"] for event in events)
+
+        with receiver.Consumer() as (listening, _, _):
+            receive()  # Redis subscribes only now
+            operate(site, "discard", task_id)
+
+            site.wait(receive)
 
 
 @pytest.mark.guarantee(name="celery-repairs")

@@ -16,7 +16,7 @@ from coordination.celery_outbox.sweeper import vanished_messages
 from coordination.celery_outbox.sweeper.repository import DueMessages
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.celery_outbox.worker import repository
-from coordination.celery_outbox.worker.repository import ClaimedMessages, ClaimRequest
+from coordination.celery_outbox.worker.repository import ClaimedMessages, ClaimRequest, Refusal
 from tests.support.celery_rows import store_messages
 from tests.support.waiting import until
 
@@ -296,5 +296,5 @@ def test_claim_is_granted_again_only_to_its_own_repetition():
 
     grants = [claimed().claim(request(row, owner=owner)) for owner in ("first", "first", "other")]
 
-    assert [grant is not None for grant in grants] == [True, True, False]
+    assert [grant is not Refusal.SECOND_COPY for grant in grants] == [True, True, False]
     assert CeleryMessage.objects.get().starts == 1

@@ -1,7 +1,9 @@
 """Whatever becomes of a request, the gate settles its claim and frees its process."""
 
+import logging
 import threading
 from datetime import UTC, datetime
+from types import SimpleNamespace
 
 import pytest
 from celery import signals
@@ -152,6 +154,23 @@ def test_second_copy_is_acknowledged_and_frees_its_process(worker, outbox):
     assert list(worker.jobs) == [each.id for each in state.reserved_requests] == ["next"]
 
 
+@pytest.mark.parametrize(("ending", "is_revoked"), [("discarded", True), ("succeeded", False)])
+def test_only_a_discard_is_reported_as_revoked(worker, outbox, caplog, ending, is_revoked):
+    outbox.send("dropped")
+    worker.flush()
+    rows().update(state=ending)
+    request, events = worker.next_request(), []
+    request._eventer = SimpleNamespace(enabled=True, send=lambda kind, **_: events.append(kind))
+
+    with caplog.at_level(logging.INFO):
+        worker.submit(request)
+        worker.settle()
+
+    assert (events, worker.jobs) == (["task-revoked"] * is_revoked, {})
+    assert ("Dropped the discarded" in caplog.text) is is_revoked
+    assert ("Dropped a second copy" in caplog.text) is not is_revoked
+
+
 def test_unknown_task_is_kept_for_an_operator_and_an_invalid_one_fails(worker, outbox):
     outbox.send("unknown", "invalid")
     worker.flush()
@@ -212,7 +231,7 @@ def test_request_that_a_reconnect_has_flushed_is_released_after_a_lease(worker, 
         clocks.now_s += step_s
         worker.tick()
         assert named(state="running") == [running]
-    assert outcome("flushed") == ("sent", "", 0, 0)
+    assert outcome("flushed") == ("sent", "MessageReturned", 0, 0)
 
 
 @pytest.mark.parametrize("fate", ["ends", "dies"])

@@ -68,6 +68,43 @@ def test_outage_returns_waiting_tasks_in_order_and_spares_excluded_ones(site, po
         assert site.rows(queue, "sends, starts, crashes") == {(1, 1, 0): 5}
 
 
+@overlapping
+def test_outage_resumes_an_added_queue_but_not_one_that_was_cancelled_meanwhile(site):
+    with DatabaseRoute(site) as route:
+        worker = site.worker("cancelled,resumed", DATABASES=route.databases).ready()
+        options = f"destination=[{worker.hostname!r}], reply=True, timeout=60"
+        # Before 5.7, Celery does not list a declared queue that `--queues` has left out.
+        site.call(f"app.control.add_consumer('ranked', {options})")
+        route.cut()
+        site.wait(lambda: "cannot record tasks" in worker.log())
+        for queue in ("cancelled", "ranked", "resumed"):
+            site.send("idle", queue, queue)
+            site.wait(lambda: f"{queue!r} is paused" in worker.log())  # noqa: B023
+
+        site.call(f"app.control.cancel_consumer('cancelled', {options})")
+        route.heal()
+
+        site.wait(lambda: site.starts("ranked") and site.starts("resumed"))
+        assert "'cancelled' is resumed" not in worker.log()
+        assert site.depth("cancelled") == 1
+
+
+@overlapping
+def test_worker_that_can_only_read_drops_what_a_claim_would_refuse(site):
+    states = ("discarded", "running", "succeeded", "expired", "sent")
+    ids = [site.send("idle", f"read {state}", "reading") for state in states]
+    site.wait(lambda: site.rows("reading") == {"sent": len(states)})
+    for state, task_id in zip(states, ids, strict=True):
+        site.sql("UPDATE concord_celery_message SET state = %s WHERE task_id = %s", state, task_id)
+    site.sql("DELETE FROM concord_celery_message WHERE queue = 'reading' AND state = 'expired'")
+    read_only = site.database(OPTIONS={"options": "-c default_transaction_read_only=on"})
+
+    site.worker("reading", DATABASES=read_only).ready()
+
+    site.wait(lambda: site.starts("read sent"))
+    assert started(site, "read") == ["expired", "sent"]  # the first has no row any more
+
+
 def started(site, queue):
     lines = (site.folder / "notes").read_text().splitlines()
     return [line.split()[-1] for line in lines if line.startswith(f"start {queue} ")]

@@ -2,8 +2,10 @@
 
 import signal
 from contextlib import closing
+from functools import partial
 from urllib.parse import urlsplit
 
+import celery
 import psutil
 import pytest
 
@@ -32,6 +34,35 @@ def test_pool_runs_as_many_tasks_as_it_has_processes(site, pool):
     site.worker(pool, pool=pool, slots=3).ready()
 
     fill(site, pool, pool, 3)
+
+
+@overlapping
+def test_spawned_processes_run_and_end_their_tasks(site):
+    if celery.VERSION < (5, 7):
+        pytest.skip("needs Celery 5.7")
+    site.worker("spawned", slots=2, CELERY_WORKER_POOL_START_METHOD="spawn").ready()
+
+    fill(site, "spawned", "spawned", 2)
+    site.open_gate("spawned")
+
+    assert site.settled("spawned", "state, starts") == {("succeeded", 1): 3}
+
+
+@overlapping
+def test_tasks_keep_their_leases_when_their_rate_limit_is_replaced(site):
+    worker = site.worker("limited").ready()
+    options = f"destination=[{worker.hostname!r}], reply=True, timeout=60"
+    site.call(f"app.control.rate_limit('idle', '1/h', {options})")
+    site.send("idle", "limited", "limited", copies=3)
+    is_held = "state = 'sent' AND due_us > sent_us + 60000000"
+    site.wait(lambda: site.rows("limited", is_held)[True] == 2, "limited")
+
+    site.call(f"app.control.rate_limit('plain', '1/h', {options})")
+
+    sighting = "SELECT seen_us FROM concord_celery_worker WHERE queue = 'limited'"
+    for _ in range(3):
+        site.wait(partial(lambda last: site.sql(sighting) != last, site.sql(sighting)))
+    assert site.rows("limited", is_held)[True] == 2
 
 
 @overlapping

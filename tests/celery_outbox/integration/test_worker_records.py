@@ -16,7 +16,12 @@ from coordination.celery_outbox.sweeper import surroundings
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.celery_outbox.worker import broker_reports, recorder
 from coordination.celery_outbox.worker.recorder import DatabaseRecorder, NoClaim, release_of
-from coordination.celery_outbox.worker.repository import ClaimedMessages, ClaimRequest, GrantedClaim
+from coordination.celery_outbox.worker.repository import (
+    ClaimedMessages,
+    ClaimRequest,
+    GrantedClaim,
+    Refusal,
+)
 from tests.support.celery_outbox.in_process import shop
 from tests.support.celery_outbox.stopped_clocks import (
     LEASE_US,
@@ -126,7 +131,7 @@ def test_recorder_grants_one_of_two_copies_and_outlasts_a_value_that_cannot_be_s
     with running_recorder() as running:
         found = verdicts(running, *claims)
 
-    assert found == [FIRST_RUN, NoClaim.SECOND_COPY, NoClaim.UNRECORDED, FIRST_RUN]
+    assert found == [FIRST_RUN, Refusal.SECOND_COPY, NoClaim.UNRECORDED, FIRST_RUN]
 
 
 @pytest.mark.parametrize("is_late", [False, True])
@@ -140,6 +145,21 @@ def test_released_claim_counts_as_no_start_even_if_it_arrives_late(outbox, is_la
 
     assert named(state="sent", starts=0, started_us=0, worker="") == ["released"]
     assert claimed().claim(claim_of("released", "next")) == FIRST_RUN
+
+
+@pytest.mark.guarantee(name="celery-outbox")
+def test_message_that_was_dropped_as_a_copy_of_a_released_claim_is_sent_again(outbox):
+    outbox.drop("returned")
+    claim = claim_of("returned")
+    claimed().claim(claim)
+    assert claimed().claim(claim_of("returned", "next worker")) is Refusal.SECOND_COPY
+    claimed().finish(release_of(claim, "default"))
+    hold("returned")  # the next worker has listed it just before its drop
+    claimed().end_holds([claim.id], holder=queue_workers.holder_token("holder"))
+
+    outbox.sweep_twice()
+
+    assert named(state="sent", sends=2, reason="returned") == ["returned"]
 
 
 def test_held_row_is_rewritten_after_half_its_lease(outbox, clocks):

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from coordination.celery_outbox.core import loss_rules
-from coordination.celery_outbox.core.loss_rules import QueueWorker
+from coordination.celery_outbox.core.loss_rules import QueueWorker, RecordKind
 from coordination.celery_outbox.core.vanishing import (
     BrokerEvidence,
     GoneMessage,
@@ -29,6 +29,7 @@ DEAD = LIVE._replace(id="dead", seen_us=SENT)
 STOPPED = DEAD._replace(id="stopped", prefetch=0, is_receiving=False)
 BLOCKED = LIVE._replace(id="blocked", is_receiving=False)
 UNCLAIMING = STOPPED._replace(id="unclaiming", claims=False)
+OUTAGE = STOPPED._replace(id="outage", kind=RecordKind.OUTAGE)
 FIRST = LIVE._replace(since_us=SENT + 1)
 MESSAGE = GoneMessage(
     id="",
@@ -41,6 +42,7 @@ MESSAGE = GoneMessage(
     expires_us=0,
     losses=0,
     has_payload=True,
+    is_returned=False,
 )
 LOSS = {"broker": BrokerEvidence(loss_us=NOW)}
 EVICTION = {"broker": BrokerEvidence(eviction_us=NOW)}
@@ -139,6 +141,26 @@ def test_event_explains_what_was_saved_before_it_and_dated_within_two_seconds(ev
     assert fate(gone(), **evidence_at(SENT)) == "HOLD no_evidence"
     assert fate(gone(sent_us=latest_us), **evidence_at(SENT + 1)) == verdict
     assert fate(gone(sent_us=latest_us + 1), **evidence_at(SENT + 1)) == "HOLD no_evidence"
+
+
+@pytest.mark.parametrize("has_limit", [False, True])
+def test_what_a_worker_has_given_back_or_left_waiting_is_sent_again(has_limit):
+    unexplained = "DISCARD queue_limit" if has_limit else "HOLD no_evidence"
+
+    def after_outage(until_us):
+        return fate(gone(500), workers=[LIVE, seen(OUTAGE, until_us)], has_limit=has_limit)
+
+    assert fate(gone(500, is_returned=True), has_limit=has_limit) == "RESEND returned"
+    assert after_outage(SENT - LEASE_US + 1) == "RESEND returned"
+    assert after_outage(SENT - LEASE_US) == unexplained
+
+
+def test_returned_message_that_may_have_run_without_a_claim_goes_to_an_operator():
+    assert fate(gone(is_returned=True), workers=[LIVE, UNCLAIMING]) == "GIVE_UP"
+
+
+def test_resend_that_a_limit_drops_is_no_drop_that_the_site_wanted():
+    assert fate(gone(losses=1), has_limit=True) == "HOLD no_evidence"
 
 
 def test_purge_misses_a_message_that_a_worker_has_had_since():

@@ -168,6 +168,10 @@ class RabbitBroker:
             for queue in (f"concord.{self._name}.marker", *queues):
                 connection.default_channel.queue_purge(queue)
 
+    def set_policy(self, pattern, definition):
+        arguments = "-p", self._name, "--apply-to", "queues", pattern, pattern
+        self._node.control("set_policy", *arguments, json.dumps(definition))
+
     def crash(self):
         kill_server(self._node.servers, "rabbitmq")
 

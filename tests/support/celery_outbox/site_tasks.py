@@ -34,6 +34,10 @@ app.conf.task_queues = getattr(settings, "QUEUES", None) or [
     Queue("topic.a", Exchange("topics", "topic"), routing_key="news.#"),
     Queue("topic.b", Exchange("topics", "topic"), routing_key="#.sport"),
     Broadcast("everyone"),
+    *(
+        Queue(name, Exchange(name), routing_key=name, queue_arguments=arguments)
+        for name, arguments in getattr(settings, "QUEUE_ARGUMENTS", {}).items()
+    ),
 ]
 app.conf.task_default_queue = settings.QUEUE
 
@@ -286,3 +290,11 @@ def extend_statement_limit(**_):
 
         recorder.STATEMENT_S = seconds
         note("extended the statement limit")
+
+
+@signals.celeryd_after_setup.connect
+def shorten_keeping(**_):
+    if seconds := getattr(settings, "KEEP_S", None):
+        from coordination.celery_outbox.worker import kept_requests
+
+        kept_requests.KEEP_S = seconds

@@ -115,6 +115,8 @@ class SteppedWorker:
             call_soon=lambda *call: self._soon.append(partial(*call)),
             task_consumer=Consumer(connection.default_channel, [self._queue]),
             task_buckets={},
+            cancel_task_queue=lambda _: None,
+            _schedule_bucket_request=lambda _: None,
             qos=None,
             initial_prefetch_count=4,
             restart_count=0,

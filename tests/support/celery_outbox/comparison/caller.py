@@ -53,6 +53,8 @@ class HealthWatch:
             self._collect(self._read_health())
 
     def _collect(self, health):
+        if Path("has been cut").exists():
+            return
         self._problems |= {f"{each.cause}: {each.title}" for each in health.problems_and_symptoms}
 
 

@@ -5,6 +5,7 @@ from contextlib import ExitStack
 from importlib.util import find_spec
 from typing import NamedTuple
 
+from tests.support.celery_outbox.database_route import DatabaseRoute
 from tests.support.celery_outbox.site import CelerySite, create_site
 from tests.support.environment import missing
 from tests.support.scratch_databases import migrated_template
@@ -36,8 +37,11 @@ class Report(NamedTuple):
 class Run(CelerySite):
     """One half of a comparison, with its own database, broker and result backend."""
 
-    def start_processes(self, site, *, has_concord):
+    def start_processes(self, site, stack, *, has_concord):
         settings = _settings(site, has_concord=has_concord)
+        self._route = stack.enter_context(DatabaseRoute(self)) if site.has_outage else None
+        self._is_cut = False
+        database = {"DATABASES": self._route.databases} if site.has_outage else {}
         queues = ["celery", *(name for addon in site.addons for name in addon.consumed)]
         if has_concord:
             command = "run" if site.has_observer else "sweep"
@@ -48,7 +52,7 @@ class Run(CelerySite):
             *([f"--queues={','.join(queues)}"] if site.has_workload else []),
             *(f"--concurrency={1 if site.pool == 'solo' else 3}", "--prefetch-multiplier=2"),
             *site.worker_options,
-            **settings | site.worker_settings,
+            **settings | database | site.worker_settings,
         )
         for queue in filter(None, (addon.foreign_queue for addon in site.addons)):
             options = f"--hostname={queue}@foreign", f"--queues={queue}", "--pool=solo"
@@ -58,7 +62,16 @@ class Run(CelerySite):
     def has_sent_workload(self):
         for process in (self._caller, self._worker):
             assert process.popen.poll() is None, f"{self.folder}:\n{process.log()[-6000:]}"
+        self._follow_outage()
         return (self.folder / "sent").exists()
+
+    def _follow_outage(self):
+        if (is_cut := (self.folder / "cut").exists()) and not self._is_cut:
+            self._route.cut()
+            (self.folder / "has been cut").touch()
+        elif self._is_cut and not is_cut:
+            self._route.heal()
+        self._is_cut = is_cut
 
     def wait_for_rows(self):
         """Wait until the sweeper has nothing left that it could send again."""
@@ -121,5 +134,5 @@ def _create_run(request, stack, site, *, has_concord):
     kind = "outbox" if has_concord else "plain"
     template = migrated_template() if has_concord else "template0"
     run = create_site(request, stack, site.broker, prefix=kind, template=template, site_class=Run)
-    run.start_processes(site, has_concord=has_concord)
+    run.start_processes(site, stack, has_concord=has_concord)
     return run

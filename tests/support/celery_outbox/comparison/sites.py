@@ -63,6 +63,22 @@ LIMITS = Addon(
     },
     consumed=("prices", "codes"),
 )
+QUEUE_LIFETIME_S = 4
+_CLASSIC_KINDS = {
+    "deleted": {"auto_delete": True},
+    "unused": {"expires": QUEUE_LIFETIME_S},
+    "limited": {"max_length": 2},
+    "stale": {"message_ttl": 2 * QUEUE_LIFETIME_S},
+    "lettered": {"queue_arguments": dead_letters_to("celery")},
+}
+#: The tasks that a worker gives back, which it therefore receives twice.
+RETURNED = "outage lettered"
+CLASSIC_KINDS = Addon(module="queue_kinds", queues=_CLASSIC_KINDS, consumed=tuple(_CLASSIC_KINDS))
+DELIVERY_LIMIT = Addon(
+    module="queue_kinds",
+    queues={"counted": {"queue_arguments": {"x-queue-type": "quorum", "x-delivery-limit": 0}}},
+    consumed=("counted",),
+)
 OWN_STRATEGY = Addon(module="own_strategy")
 POLLING = Addon(module="polling")
 PURGES = Addon(module="purges", queues={"purged": {}}, consumed=("purged",))
@@ -96,6 +112,8 @@ class ComparedSite:
     retry_s: float = 0.2
     has_observer: bool = True
     """Whether all of `concord run` runs, or only its sweeper."""
+    has_outage: bool = False
+    """Whether a step cuts the worker off from its database. Health then has reason to complain."""
 
     @property
     def name(self):
@@ -153,6 +171,19 @@ ROUTED_SITES = [
     ),
 ]
 
+#: A quorum queue changes how Celery prefetches from all queues, so it has a site of its own.
+QUEUE_KIND_SITES = [
+    ComparedSite(
+        pool="prefork",
+        broker="rabbitmq",
+        variant=variant,
+        has_workload=False,
+        has_outage=True,
+        addons=(addon,),
+    )
+    for variant, addon in (("classic-kinds", CLASSIC_KINDS), ("delivery-limit", DELIVERY_LIMIT))
+]
+
 #: Its messages leave their queues without reaching Concord's tracer.
 UNTRACED = ComparedSite(
     pool="prefork",
@@ -193,6 +224,6 @@ OTHER_BROKERS = [
 
 
 def site_named(name):
-    sites = (QUICK, UNTRACED, *SITES, *ROUTED_SITES, *OTHER_BROKERS)
+    sites = (QUICK, UNTRACED, *SITES, *ROUTED_SITES, *QUEUE_KIND_SITES, *OTHER_BROKERS)
     (site,) = (site for site in sites if site.name == name)
     return site

@@ -15,7 +15,7 @@ from django.conf import settings
 from django.db import connection, transaction
 
 from tests.support.celery_outbox.comparison.journal import record
-from tests.support.celery_outbox.comparison.sites import as_quorum_queue, site_named
+from tests.support.celery_outbox.comparison.sites import RETURNED, as_quorum_queue, site_named
 from tests.support.waiting import until
 
 HAS_CONCORD = "coordination" in settings.INSTALLED_APPS
@@ -43,6 +43,7 @@ def start(task):
     is_chord_body = request.kwargs["key"].endswith(" body")
     # A message that is published late takes a shorter way through the broker's delay queues.
     is_delayed_by_broker = SITE.routing is as_quorum_queue and request.eta
+    is_returned = request.kwargs["key"].startswith(RETURNED)
     record(
         "start",
         request.id,
@@ -50,7 +51,7 @@ def start(task):
         args=request.args,
         kwargs=request.kwargs,
         headers={k: v for k, v in (request.headers or {}).items() if "-death" not in k},
-        delivery=None if is_delayed_by_broker else request.delivery_info,
+        delivery=None if is_delayed_by_broker or is_returned else request.delivery_info,
         retries=request.retries,
         parent=None if is_chord_body else request.parent_id,
         root=request.root_id,

@@ -1,0 +1,84 @@
+"""Keeps messages in a worker while their database is away, if pausing their queue would harm it.
+
+RabbitMQ deletes an `auto_delete` queue with its last consumer, counts each return against a quorum
+queue's delivery limit, and drops messages from a limited queue that nobody consumes.
+"""
+
+import logging
+from collections import defaultdict, deque
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from coordination.connections import celery_compat, celery_requests
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+EXTRA_PREFETCH_MAX: Final = 1_000
+"""How many kept messages leave room for others, as Celery's own countdowns do."""
+KEEP_S: Final = 15 * 60
+"""Half of RabbitMQ's default `consumer_timeout`, at which it would close the worker's channel."""
+
+
+class _KeptRequest(NamedTuple):
+    request: Any
+    since: float
+
+
+class KeptRequests:
+    """The unacknowledged messages that wait for a database, in the order of their receipt."""
+
+    def __init__(
+        self, consumer: Any, *, is_away: Callable[[str], bool], submit: Callable[[Any], None]
+    ) -> None:
+        """The consumer's loop passes each request to `submit` once its database is back."""
+        self._consumer = consumer
+        self._is_away = is_away
+        self._submit = submit
+        self._kept: dict[str, deque[_KeptRequest]] = defaultdict(deque)
+        self._extra_prefetch = 0
+
+    def has_any(self, using: str) -> bool:
+        """Return whether a message waits for this database."""
+        return bool(self._kept.get(using))
+
+    def keep(self, request: Any, using: str) -> None:
+        """Keep a request behind the others, and let the broker deliver one more in an outage."""
+        if not self._kept[using]:
+            logger.warning("CELERY_OUTBOX: tasks wait in this worker for database %r.", using)
+        self._kept[using].append(_KeptRequest(request, clock.monotonic()))
+        if self._is_away(using) and self._extra_prefetch < EXTRA_PREFETCH_MAX:
+            self._extra_prefetch += celery_requests.prefetch_one_more(self._consumer)
+
+    def resume(self) -> None:
+        """Submit the requests whose database is back, and return those that are overdue."""
+        for using, kept in list(self._kept.items()):
+            if kept:
+                self._consumer.call_soon(self._advance, using)
+
+    def reset(self) -> None:
+        """Forget a connection that has ended. The broker takes its messages back."""
+        self._kept.clear()
+        self._extra_prefetch = 0
+
+    def _advance(self, using: str) -> None:
+        # One at a time, because a submission may wait for the pool, and the loop has other work.
+        kept = self._kept[using]
+        if not kept or celery_compat.is_shutting_down():
+            return
+        if not self._is_away(using):
+            self._submit(self._take(kept))
+        elif clock.monotonic() > kept[0].since + KEEP_S:
+            request = self._take(kept)
+            celery_requests.return_to_front(request)
+            celery_requests.forget(request)
+        else:
+            return
+        self._consumer.call_soon(self._advance, using)
+
+    def _take(self, kept: deque[_KeptRequest]) -> Any:
+        request = kept.popleft().request
+        if self._extra_prefetch > sum(map(len, self._kept.values())):
+            self._extra_prefetch -= 1
+            self._consumer.qos.decrement_eventually()
+        return request

@@ -39,7 +39,7 @@ from coordination.exceptions import (
 )
 from coordination.kernel import names
 from coordination.kernel.durations import Seconds
-from coordination.kernel.json_values import list_of
+from coordination.kernel.iterables import list_of
 from coordination.kernel.names import Name
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.text_sanitizer import bounded_text
@@ -100,12 +100,8 @@ class Counter:
         Each amount is applied independently. The result has the new value after each one, or the
         exception in place of an amount that was rejected.
         """
-        changes = [self._addition(each) for each in list_of(amounts, what="amounts")]
-        if len(changes) > BATCH_MAX:
-            raise InvalidArgument(
-                f"add_many() accepts at most {BATCH_MAX} amounts, not {len(changes)}.",
-                name=self.name,
-            )
+        items = list_of(amounts, what="amounts", count_max=BATCH_MAX)
+        changes = [self._addition(each) for each in items]
         results = self._counter.change_many(changes) if changes else []
         return [
             self._value_or_error(change, result)
@@ -226,7 +222,8 @@ class Counter:
         self, amounts: Iterable[int | tuple[int, Name]]
     ) -> list[int | BoundExceeded | CoordinationError]:
         """Async version of `add_many`."""
-        return await in_thread(partial(self.add_many, list(amounts)), store=self._counter_store)
+        items = list_of(amounts, what="amounts", count_max=BATCH_MAX)
+        return await in_thread(partial(self.add_many, items), store=self._counter_store)
 
     async def acompare_and_set(self, expected: int, new: int, *, op_id: Name | None = None) -> bool:
         """Async version of `compare_and_set`."""

@@ -13,11 +13,13 @@ from coordination.django_tasks import results
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.follow_ups import new_groups
 from coordination.django_tasks.follow_ups.groups import COUNT_NAMES
-from coordination.django_tasks.framework import Task, TaskResult, TaskResultStatus, normalize_json
+from coordination.django_tasks.framework import Task, TaskResult, TaskResultStatus
 from coordination.django_tasks.message_body import (
     GROUP,
     UNIQUE,
     TaskCall,
+    new_normalizer,
+    normalized,
     plain_call,
     serialize_arguments,
     serialize_call,
@@ -27,9 +29,13 @@ from coordination.django_tasks.publishing import body_of, check_follow_up
 from coordination.django_tasks.unique.enqueuing import WaitingTask
 from coordination.django_tasks.unique.keys import key_digest
 from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.kernel.iterables import bounded, is_in_memory
+from coordination.kernel.json_values import BoundedNormalizer
 from coordination.kernel.reprs import short_repr
 from coordination.queues.client import op_ids
 
+ITERATOR_BYTES_MAX: Final = 512 * 1024 * 1024
+"""The size of all arguments that an iterator may yield, because they are kept until it ends."""
 _TEST_BACKENDS: Final = ("ImmediateBackend", "DummyBackend")
 
 
@@ -49,7 +55,8 @@ def enqueue_many[**P, T](
 
     Args:
         task: the task of each part. It may come from `using()`.
-        calls: for each part, a dict of keyword arguments or a tuple of positional ones.
+        calls: for each part, a dict of keyword arguments or a tuple of positional ones. An iterator
+            may yield 1,000,000 calls and 512 MiB, and a list may have more.
         then: a task that is enqueued exactly once, after every part has ended. It gets the keyword
             arguments `succeeded` and `failed`. A cancelled, stopped, expired or discarded part
             counts as failed.
@@ -115,9 +122,10 @@ class _BulkEnqueue:
         template = options_of(task).unique
         usual = serialize_call(task, (), {})
         serialized = []
-        for position, (args, kwargs) in enumerate(_checked_calls(task, given)):
+        normalizer = new_normalizer()
+        for position, (args, kwargs) in enumerate(_checked_calls(task, given, normalizer)):
             try:
-                own = serialize_arguments(task, args, kwargs)
+                own = serialize_arguments(task, args, kwargs, normalizer)
                 if template is not None:
                     own[UNIQUE] = key_digest(template, usual, args, kwargs)
             except (TypeError, ValueError) as error:
@@ -161,9 +169,10 @@ def _enqueue_in_loop[**P, T](
             "when the parts have ended. Set its BACKEND to coordination.django_tasks.QueueBackend."
         )
     checked = []
-    for position, call in enumerate(_checked_calls(task, calls)):
+    normalizer = new_normalizer()
+    for position, call in enumerate(_checked_calls(task, calls, normalizer)):
         try:
-            normalize_json(list(call))
+            serialize_arguments(task, *call, normalizer)
         except (TypeError, ValueError) as error:
             raise _at_position(error, position) from error
         checked.append(call)
@@ -174,14 +183,23 @@ def _enqueue_in_loop[**P, T](
     return parts
 
 
-def _checked_calls(task: Task[..., Any], calls: Iterable[Any]) -> Iterator[_Arguments]:
+def _checked_calls(
+    task: Task[..., Any], calls: Iterable[Any], normalizer: BoundedNormalizer
+) -> Iterator[_Arguments]:
+    """Yield each call. The caller passes its arguments to `normalizer`, which sums their sizes."""
     if isinstance(calls, str | bytes | Mapping) or not isinstance(calls, Iterable):
         raise InvalidArgument(
             f"calls must be an iterable of dicts or tuples, not {short_repr(calls)}. For one call, "
             "pass a list with one item."
         )
     shapes = set()
-    for position, call in enumerate(calls):
+    is_lazy = not is_in_memory(calls)
+    for position, call in enumerate(bounded(calls, what="calls")):
+        if is_lazy and normalizer.size > ITERATOR_BYTES_MAX:
+            raise InvalidArgument(
+                f"A call takes at most {ITERATOR_BYTES_MAX} bytes of arguments from an iterator, "
+                f"but `calls` has more before calls[{position}]. Split the batch, or pass a list."
+            )
         if isinstance(call, tuple):
             arguments = _Arguments(call, {})
         elif isinstance(call, dict | Mapping):
@@ -227,7 +245,7 @@ def _final_kwargs(then: Task[..., Any] | None, given: Mapping[str, Any] | None) 
         )
     what = "then_kwargs, with `succeeded` and `failed`,"
     require_arguments(then, (), kwargs | dict.fromkeys(COUNT_NAMES, 0), what=what)
-    normalize_json(kwargs)
+    normalized(kwargs, "then_kwargs")
     return kwargs
 
 

@@ -16,6 +16,7 @@ from coordination.connections.django_db import tenants
 from coordination.django_tasks import value_encoding
 from coordination.django_tasks.framework import InvalidTask, Task, normalize_json
 from coordination.django_tasks.options import options_of
+from coordination.kernel.json_values import BODY_SETTING, BoundedNormalizer
 
 TaskCall = Mapping[str, Any]
 
@@ -45,7 +46,7 @@ def serialize_call(
 ) -> TaskCall:
     """Return the body of the queue message that asks a worker to run `task` with these arguments.
 
-    Raises TypeError or ValueError if Django cannot serialize an argument.
+    Raises the errors of `normalized`.
     """
     return with_options(plain_call(task, args, kwargs), task)
 
@@ -63,17 +64,36 @@ def plain_call(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, A
 
 
 def serialize_arguments(
-    task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+    task: Task[..., Any],
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    normalizer: BoundedNormalizer | None = None,
 ) -> dict[str, Any]:
     """Return the items of a call that depend on its arguments."""
+    what = "an argument of the task"
     arguments = {
-        "args": normalize_json(list(args)) if args else [],
-        "kwargs": normalize_json(dict(kwargs)) if kwargs else {},
+        "args": normalized(args, what, normalizer) if args else [],
+        "kwargs": normalized(kwargs, what, normalizer) if kwargs else {},
     }
     if all(value_encoding.is_plain(value) for value in arguments.values() if value):
         return {"task": task.module_path, **arguments}
     encoded = {name: value_encoding.encode(value) for name, value in arguments.items()}
     return {"task": task.module_path + ENCODED, **encoded}
+
+
+def normalized(value: Any, what: str, normalizer: BoundedNormalizer | None = None) -> Any:
+    """Return what Django's `normalize_json` would, but stop at a value that no message can hold.
+
+    Raises InvalidArgument for such a value, and Django's TypeError or ValueError for other types.
+    """
+    normalizer = normalizer or new_normalizer()
+    bytes_max = conf.current().queues.body_bytes_max
+    return normalizer.normalize(value, what=what, bytes_max=bytes_max, setting=BODY_SETTING)
+
+
+def new_normalizer() -> BoundedNormalizer:
+    """Return a normalizer for `normalized`, which adds up the sizes of several values."""
+    return BoundedNormalizer(normalize_json)
 
 
 def with_options(call: TaskCall, task: Task[..., Any]) -> TaskCall:

@@ -17,7 +17,8 @@ from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks import batched_results, value_encoding
 from coordination.django_tasks.attempt_recorder import UnstorableResult
 from coordination.django_tasks.database_retry import retry_during_outage
-from coordination.django_tasks.framework import Task, normalize_json
+from coordination.django_tasks.framework import Task
+from coordination.django_tasks.message_body import normalized
 from coordination.django_tasks.row_encryption import converted, with_current_key
 from coordination.django_tasks.tables import TaskRow
 from coordination.kernel.json_values import BODY_SETTING, json_value
@@ -38,7 +39,7 @@ def to_stored(returned: Any, task: Task[..., Any]) -> Any:
     limit = conf.current().queues.body_bytes_max
     what = f"the return value of task {task.module_path}"
     try:
-        value = normalize_json(returned)
+        value = normalized(returned, what)
         encoded = value_encoding.encode(value)
         json_value(encoded, what=what, bytes_max=limit, setting=BODY_SETTING)
     except (TypeError, ValueError, RecursionError) as error:

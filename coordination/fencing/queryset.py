@@ -25,6 +25,7 @@ from coordination.fencing.tokens import UNFENCED, Token, Way, validate_token
 from coordination.fencing_versions_base.async_writes import awaits_writes
 from coordination.fencing_versions_base.model_introspection import table_of
 from coordination.fencing_versions_base.user_saves import is_user
+from coordination.kernel.iterables import list_of
 
 
 @awaits_writes
@@ -124,7 +125,7 @@ class FencedQuerySet[M: models.Model](models.QuerySet[M]):
                 f"{self._method_name('bulk_create()')} cannot check fencing tokens when "
                 "update_conflicts=True. Use fenced(grant).update_or_create() instead."
             )
-        rows = list(objs)
+        rows = list_of(objs, what="objs")
         if fence is not UNFENCED:
             for row in rows:
                 setattr(row, FIELD, fence)
@@ -145,7 +146,8 @@ class FencedQuerySet[M: models.Model](models.QuerySet[M]):
         Raises ConflictError if one of the columns has changed since it was read.
         """
         fence = self._fence("bulk_update()")
-        rows, names = list(objs), list(fields)
+        rows = list_of(objs, what="objs")
+        names = list_of(fields, what="fields")
         self._reject_token_field(names)
         self._for_write = True
         columns = lost_update_check.written_fields(rows[0], names) if rows else []

@@ -7,7 +7,8 @@ anything is sent.
 
 import json
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
 
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import typed_values
@@ -18,6 +19,8 @@ ARGUMENTS_BYTES_MAX = 64 * 1024
 BODY_SETTING = "COORDINATION['QUEUES']['BODY_BYTES_MAX']"
 ARGUMENTS_SETTING = "COORDINATION['TRANSACTIONS']['ARGUMENTS_BYTES_MAX']"
 DEPTH_MAX = 32
+NORMALIZED_DEPTH_MAX = 200
+"""Django, the encoders and the pages all recurse into a value, from stacks of unknown depth."""
 INTEGER_MAX = 2**53 - 1
 """The largest integer allowed in JSON values.
 
@@ -32,8 +35,9 @@ _BUDGET_FACTOR = 2
 Otherwise it could run for very long: a small value that refers to the same list many times can
 expand to an enormous JSON text.
 """
-
-
+_SCALARS = frozenset({str, int, float, bool, type(None)})
+_NOT_TEXT = _SCALARS - {str} | {list, tuple, dict}
+"""The common types, which need no slow `isinstance`."""
 _CANONICAL = json.JSONEncoder(
     sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False
 )
@@ -103,15 +107,64 @@ def trusted_json(value: object, *, what: str, bytes_max: int, setting: str = "")
     return text
 
 
-def list_of[T](items: Iterable[T], *, what: str) -> list[T]:
-    """Return the items as a list. Raises InvalidArgument if the argument is not iterable."""
-    try:
-        iterator = iter(items)
-    except TypeError:
-        raise InvalidArgument(
-            f"{what} must be a list or another iterable, not {short_repr(items)}."
-        ) from None
-    return list(iterator)
+def json_copy(value: Any) -> Any:
+    """Return a copy of a validated value that shares no list or dict with it."""
+    if isinstance(value, dict):
+        return {key: json_copy(item) for key, item in value.items()}
+    return [json_copy(item) for item in value] if isinstance(value, list) else value
+
+
+class BoundedNormalizer:
+    """Turns any mappings and sequences into dicts and lists, and checks their size as it reads.
+
+    This is for values that may nest deeper than `DEPTH_MAX`, or hold what `json_value` rejects.
+    `convert` gets each part that is neither a container nor one of JSON's scalars.
+    """
+
+    __slots__ = ("_convert", "_stop_at", "size")
+
+    def __init__(self, convert: Callable[[Any], Any]) -> None:
+        self._convert = convert
+        self._stop_at = 0
+        self.size = 0
+        """A lower bound of the JSON size of all values so far, in bytes."""
+
+    def normalize(self, value: object, *, what: str, bytes_max: int, setting: str = "") -> Any:
+        """Return a normalized copy. Raises the errors of `convert`.
+
+        Raises InvalidArgument if the value is nested too deeply, or is far larger than `bytes_max`.
+        The caller checks the exact size of its JSON.
+        """
+        self._stop_at = self.size + _BUDGET_FACTOR * bytes_max
+        try:
+            return self._normalize(value, 0)
+        except _InvalidPart as error:
+            raise error.located_in(what) from None
+        except _OverBudget:
+            raise _too_large(f"{what} takes", None, bytes_max, setting) from None
+
+    def _normalize(self, value: Any, depth: int) -> Any:
+        kind = type(value)
+        is_text = kind is str or (kind not in _NOT_TEXT and isinstance(value, str | bytes))
+        self.size += len(value) + 2 if is_text else 2
+        if self.size > self._stop_at:
+            raise _OverBudget
+        if kind in _SCALARS:
+            return value
+        if depth > NORMALIZED_DEPTH_MAX:
+            raise _InvalidPart(
+                f"is nested deeper than {NORMALIZED_DEPTH_MAX} levels, or contains itself. Flatten "
+                "it, or store it and pass its id."
+            )
+        normalize = self._normalize
+        depth += 1
+        if kind is list or kind is tuple:
+            return [normalize(item, depth) for item in value]
+        if kind is dict or isinstance(value, Mapping):
+            return {normalize(key, depth): normalize(item, depth) for key, item in value.items()}
+        if not is_text and isinstance(value, Sequence):
+            return [normalize(item, depth) for item in value]
+        return self._convert(value)
 
 
 def _encode(value: object) -> str:

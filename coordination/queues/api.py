@@ -11,7 +11,7 @@ from coordination import conf, registry
 from coordination.audit.actions import Action
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import InvalidArgument
-from coordination.kernel.json_values import list_of
+from coordination.kernel.iterables import list_of
 from coordination.kernel.names import Name
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import fold_choice
@@ -698,14 +698,15 @@ Receipts = Delivery | str | Iterable[Delivery | str]
 
 
 def _as_list(given: Receipts) -> list[Delivery | str]:
-    """Return one or more deliveries or receipts as a list."""
-    return [given] if isinstance(given, Delivery | str) else list_of(given, what="deliveries")
+    """Return one or more deliveries or receipts as a list. Raises InvalidArgument for too many."""
+    if isinstance(given, Delivery | str):
+        return [given]
+    return list_of(given, what="deliveries", count_max=BATCH_MAX)
 
 
 def _receipts_of(given: Receipts) -> list[str]:
     """Return the receipts. Raises InvalidArgument for a malformed receipt, or for too many."""
-    receipts = [
+    return [
         each.receipt if isinstance(each, Delivery) else acknowledgements.check_receipt(each)
         for each in _as_list(given)
     ]
-    return acknowledgements.check_receipt_count(receipts)

@@ -10,11 +10,12 @@ from typing import Any
 from coordination import conf
 from coordination.celery_support.json_tasks import json_task
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
+from coordination.kernel.iterables import list_of
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import unknown_message
 from coordination.queues.api import Delivery, Queue, queue
 from coordination.queues.client import acknowledgements, op_ids
-from coordination.queues.core.types import Capability, Settlement
+from coordination.queues.core.types import BATCH_MAX, Capability, Settlement
 
 RESERVE_OPTIONS = ("batch", "using", "op_id")
 ACK_OPTIONS = ("using", "op_id")
@@ -132,9 +133,8 @@ def _parse_receipts(values: Any) -> list[str]:
         values = [values]
     if not isinstance(values, list | tuple) or not all(isinstance(each, str) for each in values):
         raise InvalidArgument(f"receipts must be a list of str, not {short_repr(values)}.")
-    return acknowledgements.check_receipt_count(
-        [acknowledgements.check_receipt(each) for each in values]
-    )
+    receipts = list_of(values, what="receipts", count_max=BATCH_MAX)
+    return [acknowledgements.check_receipt(each) for each in receipts]
 
 
 def _parse_eta(text: str) -> datetime:

@@ -17,6 +17,7 @@ from coordination.connections.django_db.deadlines import (
 from coordination.exceptions import InvalidArgument
 from coordination.fencing_versions_base.async_writes import awaits_writes
 from coordination.fencing_versions_base.model_introspection import has_column, table_of
+from coordination.kernel.iterables import list_of
 from coordination.versions.client import uncommitted_versions
 from coordination.versions.client.version_check import FIELD, bump
 from coordination.versions.fields import SubmittedVersion
@@ -60,7 +61,8 @@ class VersionedQuerySet[M: models.Model](models.QuerySet[M]):
 
         Raises ConflictError if a row was changed or deleted after its instance was read.
         """
-        rows, names = list(objs), list(fields)
+        rows = list_of(objs, what="objs")
+        names = list_of(fields, what="fields")
         self._reject_version_field(names)
         self._for_write = True
         bumped = self.all()
@@ -88,6 +90,7 @@ class VersionedQuerySet[M: models.Model](models.QuerySet[M]):
                 f"{self.model._meta.label}.objects.bulk_create() cannot increment versions when "
                 "update_conflicts=True. Use update_or_create() instead."
             )
+        objs = list_of(objs, what="objs")
         self._for_write = True
         with claim_inner_atomic(self.db):
             rows = super().bulk_create(objs, batch_size, ignore_conflicts=ignore_conflicts)

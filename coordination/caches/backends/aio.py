@@ -16,6 +16,7 @@ from coordination.caches.client.serialization import is_unreadable
 from coordination.caches.core.types import CacheEntry
 from coordination.caches.stores.redis.store import PAGE
 from coordination.connections.thread_pools import StoreThreadPools, run_in_orm_thread
+from coordination.kernel.iterables import list_of
 
 THREADS = 32
 """The maximum number of concurrent async calls per cache."""
@@ -48,7 +49,7 @@ class AsyncCacheMethods(KeyedCache):
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         """Async version of `get_many`."""
-        key_list = list(keys)
+        key_list = list_of(keys, what="keys")
         return await self._with_keys(key_list, version, lambda: self.get_many(key_list, version))
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
@@ -123,7 +124,7 @@ class AsyncCacheMethods(KeyedCache):
 
     async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> Any:
         """Async version of `delete_many`."""
-        key_list = list(keys)
+        key_list = list_of(keys, what="keys")
         return await self._with_keys(key_list, version, lambda: self.delete_many(key_list, version))
 
     async def atouch(

@@ -36,6 +36,7 @@ from coordination.caches.stores.redis.store import ABSENT
 from coordination.connections.redis.cache_settings import CacheConnection, connection_of
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.exports import link_former_names
+from coordination.kernel.iterables import list_of
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.validators import SettingsError
 from coordination.runtime import hand_overs
@@ -165,7 +166,7 @@ class CoherentCache(AsyncCacheMethods):
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         """Return the cached values by key, in order. A round trip reads 1,000 keys."""
-        names = {self._name(key, version): key for key in keys}
+        names = {self._name(key, version): key for key in list_of(keys, what="keys")}
         copies = self.tiers.find_many(list(names))
         return {
             key: self._value_or_default(copies[name], None)
@@ -267,7 +268,10 @@ class CoherentCache(AsyncCacheMethods):
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         """Delete several values, 1,000 per round trip."""
-        self.tiers.delete_many([self._name(key, version) for key in keys])
+        self.tiers.delete_many(self._names_of(keys, version))
+
+    def _names_of(self, keys: Iterable[Any], version: int | None) -> list[bytes]:
+        return [self._name(key, version) for key in list_of(keys, what="keys")]
 
     def delete_on_commit(self, *keys: Any, version: int | None = None) -> None:
         """Delete values when the current `atomic()` commits, or now if there is none.

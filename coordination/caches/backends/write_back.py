@@ -45,6 +45,7 @@ from coordination.connections.django_db.testcase import is_innermost
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError, NotSupportedByStore
 from coordination.kernel.durations import to_ms
+from coordination.kernel.iterables import list_of
 from coordination.kernel.reprs import short_repr
 from coordination.runtime import clock
 from coordination.runtime.retry import pause_ms
@@ -362,11 +363,11 @@ class WriteBackCache(CoherentCache):
 
     def delete_rows(self, keys: Iterable[Any], version: int | None = None) -> None:
         """Delete several values and their rows, as `delete_row` does, 1,000 per round trip."""
-        self.tiers.delete_rows([self._name(key, version) for key in keys])
+        self.tiers.delete_rows(self._names_of(keys, version))
 
     async def adelete_rows(self, keys: Iterable[Any], version: int | None = None) -> None:
         """Async version of `delete_rows`."""
-        key_list = list(keys)
+        key_list = list_of(keys, what="keys")
         await self._with_keys(key_list, version, lambda: self.delete_rows(key_list, version))
 
     def forget(self, *keys: Any) -> None:
@@ -392,12 +393,12 @@ class WriteBackCache(CoherentCache):
         wait_s = self._wait_ms(wait) / 1000
         if keys is None:
             return self.tiers.flush(range(SHARDS), wait_s)
-        return self.tiers.flush_keys([self._name(key, None) for key in keys], wait_s)
+        return self.tiers.flush_keys(self._names_of(keys, None), wait_s)
 
     async def aflush(self, keys: Sequence[Any] | None = None, wait: Any = None) -> bool:
         """Async version of `flush`: write the cache's pending changes to the database."""
         calls = self._calls(self._wait_ms(wait))
-        key_list = None if keys is None else list(keys)
+        key_list = None if keys is None else list_of(keys, what="keys")
         return await self._with_keys(
             key_list or (), None, lambda: self.flush(key_list, wait), calls=calls
         )

@@ -157,7 +157,7 @@ class WriteNotifyCache(CoherentCache):
 
         For no keys, return None as Django does, or 0 if the cache has django-redis's options.
         """
-        existed = self.tiers.delete_many([self._name(key, version) for key in keys])
+        existed = self.tiers.delete_many(self._names_of(keys, version))
         return sum(existed) if existed or self.tiers.options.is_django_redis else None
 
     @ignorable

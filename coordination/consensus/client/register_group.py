@@ -11,7 +11,7 @@ from coordination.consensus.core.reserved_names import check_not_reserved
 from coordination.consensus.core.results import RegisterResult
 from coordination.consensus.core.types import KEEP_FOREVER, Register, validate_value
 from coordination.consensus.stores.backends import registers_of, resolve_using
-from coordination.exceptions import InvalidArgument
+from coordination.kernel.iterables import bounded
 from coordination.kernel.names import Name
 
 BATCH_MAX = 1_000
@@ -41,9 +41,8 @@ class RegisterGroup:
 
         In a quorum, the keys share their round trips.
         """
-        check_batch_size(len(values))
         proposals: dict[Register, str | None] = {}
-        for key, value in values.items():
+        for key, value in bounded(values.items(), what="values", count_max=BATCH_MAX):
             register = self._register(key)
             proposals[register] = validate_value(value, register=register)
         return self._by_key(self._registers.decide_many(proposals, deadline_ms=deadline_ms))
@@ -59,20 +58,22 @@ class RegisterGroup:
 
         If an interrupted write reached only some acceptors, this read completes that write first.
         """
-        proposals: dict[Register, str | None] = {self._register(key): None for key in keys}
-        check_batch_size(len(proposals))
+        proposals: dict[Register, str | None] = dict.fromkeys(self._distinct(keys))
         return self._by_key(self._registers.decide_many(proposals, deadline_ms=deadline_ms))
 
     def peek_many(
         self, keys: Iterable[Name], *, deadline_ms: int | None = None
     ) -> dict[str, RegisterResult]:
         """Like `read_many`, but report an interrupted write as Unknown instead of completing it."""
-        registers = list(dict.fromkeys(map(self._register, keys)))
-        check_batch_size(len(registers))
+        registers = self._distinct(keys)
         return self._by_key(self._registers.peek_many(registers, deadline_ms=deadline_ms))
 
     def __repr__(self) -> str:
         return f"<RegisterGroup of period {self.period} using {self.using}>"
+
+    def _distinct(self, keys: Iterable[Name]) -> list[Register]:
+        names = bounded(keys, what="keys", count_max=BATCH_MAX)
+        return list(dict.fromkeys(map(self._register, names)))
 
     def _register(self, key: Name) -> Register:
         return Register(name=check_not_reserved(key), period=self.period, opening=self.opening)
@@ -92,11 +93,3 @@ def register_group(
     """
     Register(name="any", period=period, opening=opening)
     return RegisterGroup(period=period, opening=opening, using=resolve_using(using))
-
-
-def check_batch_size(number: int) -> None:
-    """Raise InvalidArgument if one call names more than BATCH_MAX registers."""
-    if number > BATCH_MAX:
-        raise InvalidArgument(
-            f"One call can use at most {BATCH_MAX} registers, not {number}. Split the batch."
-        )

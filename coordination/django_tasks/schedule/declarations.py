@@ -146,7 +146,7 @@ def _check_name(name: object) -> None:
 
 def _json_copy(kwargs: object) -> dict[str, Any]:
     """Return a copy of the arguments. An error does not quote them, because they may be secret."""
-    from coordination.django_tasks.framework import normalize_json
+    from coordination.django_tasks.message_body import normalized
 
     if not isinstance(kwargs, Mapping):
         raise InvalidArgument(
@@ -156,8 +156,8 @@ def _json_copy(kwargs: object) -> dict[str, Any]:
     copy = {}
     for keyword, value in kwargs.items():
         try:
-            copy[keyword] = normalize_json(value)
-        except (TypeError, ValueError, RecursionError) as error:
+            copy[keyword] = normalized(value, "it")
+        except (TypeError, ValueError) as error:
             raise InvalidArgument(
                 f"A schedule's kwargs must be JSON, but kwargs[{short_repr(keyword)}] is not "
                 f"({error}). Pass it as a str or a number, or compute it in the task."

@@ -8,14 +8,13 @@ from collections.abc import Sequence
 from random import Random
 from typing import Any
 
-from coordination.exceptions import DecryptionFailed, InvalidArgument, StaleReceipt
+from coordination.exceptions import DecryptionFailed, StaleReceipt
 from coordination.kernel.handler_signals import is_rejection
 from coordination.kernel.reprs import short_repr
 from coordination.queues.client import op_ids
 from coordination.queues.client.message import to_delay_ms
 from coordination.queues.core import retry_rules
 from coordination.queues.core.types import (
-    BATCH_MAX,
     RESULT_TTL_MS,
     Declaration,
     SettleAction,
@@ -25,15 +24,6 @@ from coordination.queues.stores.message_encryption import binding, encrypt_error
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime.retry import retry_if_unknown
 from coordination.security.tracebacks import error_text
-
-
-def check_receipt_count(receipts: list[str]) -> list[str]:
-    """Return `receipts` unchanged. Raises InvalidArgument if there are too many for one call."""
-    if len(receipts) > BATCH_MAX:
-        raise InvalidArgument(
-            f"A call can take at most {BATCH_MAX} receipts, not {len(receipts)}. Split the batch."
-        )
-    return receipts
 
 
 def check_receipt(receipt: str) -> str:

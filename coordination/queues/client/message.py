@@ -12,12 +12,12 @@ from typing import Any
 from coordination import conf
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel import durations, names, suggestions
+from coordination.kernel.iterables import list_of
 from coordination.kernel.json_values import (
     BODY_SETTING,
     CHARACTER_BYTES_MAX,
     json_arguments,
     json_value,
-    list_of,
 )
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.timestamps import to_us
@@ -79,12 +79,7 @@ def to_message_list(messages: Iterable[Any]) -> list[Any]:
             f"publish_many takes a list of messages, not {short_repr(messages)}. Wrap it in a "
             "list, or call publish()."
         )
-    items = list_of(messages, what="messages")
-    if len(items) > BATCH_MAX:
-        raise InvalidArgument(
-            f"A call can publish at most {BATCH_MAX} messages, not {len(items)}. Split the batch."
-        )
-    return items
+    return list_of(messages, what="messages", count_max=BATCH_MAX)
 
 
 def check_batch_bytes(batch: Sequence[OutgoingMessage]) -> None:

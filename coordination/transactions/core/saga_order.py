@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.iterables import list_of
 from coordination.kernel.reprs import short_repr
 from coordination.transactions.core.steps import Step as Step  # noqa: PLC0414 - its first home
 from coordination.transactions.core.steps import StepItem
@@ -141,7 +142,7 @@ class SagaOrder:
                 "`after` takes a list of the steps that enlist() returned, not "
                 f"{short_repr(after)}; pass [] to start the step immediately."
             )
-        steps = list(after)
+        steps = list_of(after, what="after")
         for step in steps:
             if not isinstance(step, Step):
                 raise InvalidArgument(

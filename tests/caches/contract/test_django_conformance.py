@@ -8,6 +8,8 @@ from django.contrib.auth.models import Group
 from django.db import transaction
 
 from coordination.exceptions import InvalidArgument
+from coordination.kernel import iterables
+from tests.support.endless import endless
 from tests.support.waiting import until
 
 
@@ -52,3 +54,10 @@ def test_async_write_evaluates_a_queryset_in_the_callers_transaction(cache):
 
     for cached in (cache.get("set"), cache.get("add")[0], cache.get("many")["rows"], computed):
         assert list(cached) == [group]
+
+
+def test_endless_keys_are_rejected(cache, monkeypatch):
+    monkeypatch.setattr(iterables, "ITERATOR_ITEMS_MAX", 10)
+    for call in (cache.get_many, cache.delete_many, async_to_sync(cache.aget_many)):
+        with pytest.raises(InvalidArgument, match="at most 10 items"):
+            call(endless(fail_after=11))

@@ -1,23 +1,35 @@
 """Reads the calls of tasks from a Celery message.
 
 A stored body is only ever parsed as JSON, whatever its content type. A project's decoder may
-unpickle, import or query, so it runs only on a message that this process has just encoded.
+unpickle, import or query, so it runs only on a message that this process has just encoded or run.
 """
 
+import inspect
 import json
 from collections.abc import Iterator
+from contextlib import suppress
+from traceback import walk_stack
 from typing import Any, Final, NamedTuple
 
-from kombu import compression, serialization
+from kombu import serialization
 
 from coordination.connections import celery_json
 from coordination.connections.celery_messages import EncodedMessage
+from coordination.kernel.decompression import TooLarge, decompress
 
 SUCCESSORS_HEADER: Final = "concord_successors"
 """The name and id of each successor, in a stored message whose body may not be JSON."""
-_KOMBUS_COMPRESSIONS: Final = frozenset(
-    f"application/{name}" for name in ("x-gzip", "x-bz2", "x-brotli", "x-lzma", "zstd")
-)
+DECOMPRESSED_BYTES_MAX: Final = 16 * 1024 * 1024
+"""A stored body that expands beyond this is left to a worker, like a body that is not JSON."""
+_KOMBUS_COMPRESSIONS: Final = {
+    "application/x-gzip": "zlib",
+    "application/x-bz2": "bz2",
+    "application/x-brotli": "brotli",
+    "application/x-lzma": "lzma",
+    "application/zstd": "zstd",
+}
+_POOL_ENTRIES: Final = ("fast_trace_task", "trace_task_ret")
+"""The functions of `celery.app.trace` that decode a message's body and run its task."""
 
 
 class DecodedCall(NamedTuple):
@@ -56,6 +68,37 @@ def read_json_call(message: EncodedMessage) -> JsonCall | None:
         return None
     plain, typed = calls
     return JsonCall(plain, typed, options if isinstance(options, dict) else {})
+
+
+def decoded_size(message: EncodedMessage, bytes_max: int) -> int:
+    """Return the size of a stored body as it would be parsed. Stop counting above `bytes_max`."""
+    try:
+        return len(_uncompressed(message, bytes_max))
+    except TooLarge:
+        return bytes_max + 1
+    except Exception:  # noqa: BLE001 - each codec has errors of its own
+        return len(message.body)
+
+
+def delivered_call(task_id: str) -> dict[str, Any]:
+    """Return the "args", "kwargs" and successors of the running task, as its message has them.
+
+    The request shares its objects with the task, which may change them. Celery's own stack frame
+    still has the encoded body, so a task that succeeds pays for no copy. The result is empty if no
+    frame has it, as with protocol 1.
+    """
+    for frame, _line in walk_stack(inspect.currentframe()):
+        if frame.f_code.co_name not in _POOL_ENTRIES:
+            continue
+        given = frame.f_locals
+        if given.get("uuid") == task_id and given.get("content_type"):
+            with suppress(Exception):  # the project's decoder may need a database that is down
+                kind, encoding = given["content_type"], given["content_encoding"]
+                args, kwargs, embedded = serialization.loads(
+                    given["body"], kind, encoding, accept=[kind]
+                )
+                return {**(embedded or {}), "args": args, "kwargs": kwargs}
+    return {}
 
 
 def leave_chord(options: dict[str, Any]) -> None:
@@ -101,12 +144,12 @@ def _decode(message: EncodedMessage) -> Any:
         return None
 
 
-def _uncompressed(message: EncodedMessage) -> bytes:
+def _uncompressed(message: EncodedMessage, bytes_max: int = DECOMPRESSED_BYTES_MAX) -> bytes:
     if not (method := message.headers.get("compression")):
         return message.body
     if method not in _KOMBUS_COMPRESSIONS:
         raise ValueError(f"{method} is the project's own codec.")
-    return bytes(compression.decompress(message.body, method))
+    return decompress(message.body, _KOMBUS_COMPRESSIONS[method], bytes_max=bytes_max)
 
 
 def successors(options: Any) -> Iterator[DecodedCall]:

@@ -9,6 +9,7 @@ from decimal import Decimal
 from itertools import count
 from numbers import Integral, Real
 from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
 
 from django.utils.functional import Promise
 
@@ -17,12 +18,14 @@ from coordination.kernel.reprs import short_repr
 
 if TYPE_CHECKING:
     from coordination.queues.client.attempt import HandlerAttempt
+    from coordination.security.quoted_secrets import Secrets
 
 NOTE_CHARS_MAX: Final = 200
 AMOUNT_LIMIT: Final = 2**63
 
 _attempt: Final = ContextVar["HandlerAttempt | None"]("concord_reporting_task", default=None)
 _serial_numbers: Final = count(1)
+_secrets: Final[WeakKeyDictionary[HandlerAttempt, Secrets]] = WeakKeyDictionary()
 
 
 def report_progress(done: float, total: float | None = None, note: str = "") -> None:
@@ -49,8 +52,19 @@ def report_progress(done: float, total: float | None = None, note: str = "") -> 
         note = _text(note)
     attempt = _attempt.get()
     if attempt is not None:
-        attempt.set_report((next(_serial_numbers), done, total, note[:NOTE_CHARS_MAX]))
+        if len(note) > NOTE_CHARS_MAX:
+            (note,) = _secrets_of(attempt).cut([note], NOTE_CHARS_MAX)
+        attempt.set_report((next(_serial_numbers), done, total, note))
         attempt.interruption.check()
+
+
+def _secrets_of(attempt: HandlerAttempt) -> Secrets:
+    """Return the secrets of the attempt's call. A tight loop searches for them only once."""
+    from coordination.django_tasks.task_secrets import mask_call
+
+    if attempt not in _secrets:
+        _secrets[attempt] = mask_call(attempt.delivery.body).secrets
+    return _secrets[attempt]
 
 
 def current_attempt() -> HandlerAttempt | None:

@@ -26,6 +26,7 @@ from coordination.transactions.branches import step_failures, tcc, witness_rows
 from coordination.transactions.branches.http import CANCEL, COMMIT, PREPARE, VERSION
 from coordination.transactions.core.results import Returned
 from coordination.transactions.core.types import (
+    REASON_LENGTH_MAX,
     ActualOutcome,
     BranchBallot,
     BranchResult,
@@ -107,6 +108,8 @@ def handle_request(
         )
     finally:
         step_failures.http_request.reset(token)
+    if "reason" in response.body:
+        fields["reason"] = response.body["reason"][:REASON_LENGTH_MAX]
     return replace(response, body={**response.body, **fields})
 
 

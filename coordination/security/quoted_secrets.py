@@ -2,12 +2,13 @@
 
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from typing import Any, Final
 from urllib.parse import quote, quote_plus
 
+from coordination.kernel.text_sanitizer import storable
 from coordination.security.redaction import MASK
 
 CHARS_MIN: Final = 3
@@ -40,10 +41,33 @@ class Secrets:
 
     def mask(self, text: str) -> str:
         """Mask each secret in `text`, also if it is escaped, cut off or spread over lines."""
+        return _replace(text, self._spans(text)) if self else text
+
+    def cut(self, parts: Sequence[str], chars_max: int) -> list[str]:
+        """Return the start of each part of a text, with a mask for each secret that a cut splits.
+
+        `mask` could not recognize what is left of such a secret. That also goes for a secret that
+        spans several parts, of which the caller may drop any. All other secrets stay.
+        """
         if not self:
-            return text
-        spans = [*self._whole(text, self._forms), *self._fragments(text), *self._cut_off(text)]
-        return _replace(text, spans)
+            return [part[:chars_max] for part in parts]
+        # A secret that goes on beyond this margin is found by its fragments.
+        heads = [part[: chars_max + FRAGMENT_CHARS + 1] for part in parts]
+        text = "".join(heads)
+        runs = _runs(text, self._spans(text))
+        starts = []
+        offset = 0
+        for head in heads:
+            kept = head[:chars_max]
+            first, last = offset, offset + len(kept)
+            split = [
+                (max(start, first) - offset, min(end, last) - offset)
+                for start, end in runs
+                if start < first < end or start < last < end
+            ]
+            starts.append(_replace(kept, split)[:chars_max])
+            offset += len(head)
+        return starts
 
     def mask_value(self, value: Any) -> Any:
         """Return a JSON-like value in whose strings and numbers no whole secret is left."""
@@ -69,6 +93,9 @@ class Secrets:
     @cached_property
     def _forms(self) -> frozenset[str]:
         return frozenset(form for text in self.texts for form in _forms_of(text))
+
+    def _spans(self, text: str) -> list[_Span]:
+        return [*self._whole(text, self._forms), *self._fragments(text), *self._cut_off(text)]
 
     def _whole(self, text: str, forms: Iterable[str]) -> Iterator[_Span]:
         for form in forms:
@@ -119,13 +146,14 @@ def attached_to(error: object) -> Secrets:
 
 def _forms_of(text: str) -> set[str]:
     if len(text) < CHARS_MIN:
-        return {f"'{text}'", f'"{text}"'}
+        return {f"{mark}{form}{mark}" for mark in "'\"" for form in (text, storable(text))}
     if text.isascii() and text.isalnum():
         return {text}
     data = text.encode(errors="replace")
     escaped = [repr(text), repr(f'{text}"')[:-2] + "'", ascii(text), repr(data)[1:]]
     escaped += [json.dumps(text), json.dumps(text, ensure_ascii=False)]
-    forms = {text, text.strip(), quote(data), quote(data, safe=""), quote_plus(data)}
+    forms = {text, text.strip(), storable(text), storable(text).strip()}
+    forms |= {quote(data), quote(data, safe=""), quote_plus(data)}
     forms |= {each[1:-1] for each in escaped} | {repr(repr(text)[1:-1])[1:-1]}
     return {form for form in forms if len(form) >= CHARS_MIN}
 
@@ -134,17 +162,27 @@ def _windows(text: str) -> Iterator[str]:
     return (text[start : start + FRAGMENT_CHARS] for start in range(len(text) - FRAGMENT_CHARS + 1))
 
 
-def _replace(text: str, spans: Iterable[_Span]) -> str:
-    """Replace each run of overlapping spans with one mask."""
+def _runs(text: str, spans: Iterable[_Span]) -> list[_Span]:
+    """Merge the spans that overlap or touch, and drop those that must stay unmasked."""
     if not (spans := sorted(spans)):
-        return text
+        return []
     kept = [found.span() for found in _UNMASKED.finditer(text)]
-    parts: list[str] = []
-    position = 0
+    runs: list[_Span] = []
     for start, end in spans:
         if any(first <= start and end <= last for first, last in kept):
             continue
-        if start > position or not parts:
-            parts += [text[position:start], MASK]
-        position = max(position, end)
+        if runs and start <= runs[-1][1]:
+            runs[-1] = (runs[-1][0], max(runs[-1][1], end))
+        else:
+            runs.append((start, end))
+    return runs
+
+
+def _replace(text: str, spans: Iterable[_Span]) -> str:
+    """Replace each run of overlapping spans with one mask."""
+    parts: list[str] = []
+    position = 0
+    for start, end in _runs(text, spans):
+        parts += [text[position:start], MASK]
+        position = end
     return "".join([*parts, text[position:]])

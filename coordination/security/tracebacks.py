@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import Final
 
 from coordination.kernel.text_sanitizer import storable
-from coordination.security.quoted_secrets import attached_to
+from coordination.security.quoted_secrets import Secrets, attached_to
 from coordination.security.redaction import MASK, redact_text
 
 ERROR_CHARS_MAX: Final = 500
@@ -19,10 +19,11 @@ _FRAME: Final = re.compile(
 )
 
 
-def error_text(error: object) -> str:
+def error_text(error: object, secrets: Secrets | None = None) -> str:
     """Return "Class: message" for an exception, and the text of any other object.
 
-    It lacks the secrets of the failed call that masking could not find by their keys.
+    It lacks those `secrets` that masking could not find by their keys. By default, they are the
+    secrets that were attached to the error.
     """
     try:
         text = str(error)
@@ -31,20 +32,26 @@ def error_text(error: object) -> str:
     if isinstance(error, BaseException):
         text = f"{type(error).__name__}: {text}"
     # Not every store accepts a lone surrogate.
-    return without_attached(text, error)[:ERROR_CHARS_MAX].encode(errors="replace").decode()
+    return stored_text(text, secrets or attached_to(error)).encode(errors="replace").decode()
 
 
-def without_attached(text: str, error: object) -> str:
-    """Return a text about `error` for storage, where the call's arguments are out of reach."""
-    return attached_to(error).mask_for_storage(text, redact_text)
+def stored_text(text: str, secrets: Secrets, chars_max: int = ERROR_CHARS_MAX) -> str:
+    """Return the start of a text for storage, where the call's arguments are out of reach."""
+    return secrets.mask_for_storage(secrets.cut([text], chars_max)[0], redact_text)[:chars_max]
 
 
-def traceback_text(error: BaseException) -> str:
-    """Return the traceback of `error` and its causes. A long one loses its middle."""
+def traceback_text(error: BaseException, secrets: Secrets | None = None) -> str:
+    """Return the traceback of `error` and its causes. A long one loses its middle.
+
+    Those `secrets` that a cut would split are masked first, and the caller masks the others. By
+    default, they are the secrets that were attached to the error.
+    """
+    whole = format_exception(type(error), error, project_frames(error))
     # A message loses only its end, because a secret without its key would not be masked.
+    starts = (secrets or attached_to(error)).cut(whole, PART_CHARS_MAX)
     parts = [
-        part if len(part) <= PART_CHARS_MAX else part[:PART_CHARS_MAX] + _OMISSION
-        for part in map(storable, format_exception(type(error), error, project_frames(error)))
+        storable(start) + (_OMISSION if len(part) > PART_CHARS_MAX else "")
+        for part, start in zip(whole, starts, strict=True)
     ]
     if sum(map(len, parts)) <= TRACEBACK_CHARS_MAX:
         return "".join(parts)

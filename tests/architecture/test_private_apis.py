@@ -37,6 +37,7 @@ PRIVATE = {
         "celery.app.base:Celery": "_pool _fixups builtin_fixups producer_or_acquire",
         "celery.app.routes:Router": "create_missing= lookup_route route",
         "celery.app.task:Task": "__trace__ _get_exec_options",
+        "celery.app.trace": "fast_trace_task trace_task_ret",
         "celery.backends.base:Backend": "meta_from_decoded",
         "celery.utils.dispatch:Signal": (
             "_live_receivers self.lock self.receivers self.sender_receivers_cache"

@@ -34,6 +34,21 @@ def read_call(row: Any) -> StoredCall | None:
     return call
 
 
+def decoded_size(row: Any, bytes_max: int) -> int:
+    """Return how many bytes `read_call` would parse. Stop counting above `bytes_max`."""
+    # These import Celery.
+    from coordination.celery_outbox import payloads
+    from coordination.connections import celery_calls
+
+    if row.payload is None:
+        return 0
+    with suppress(DecryptionFailed, ValueError, TypeError, RecursionError):
+        message = payloads.from_payload(row.payload, row.id)
+        headers_size = len(row.payload) - len(message.body)
+        return headers_size + celery_calls.decoded_size(message, bytes_max)
+    return len(row.payload)
+
+
 def read_arguments(row: Any) -> CallArguments | None:
     """Return a row's arguments. If its payload was deleted for its secrets, they are masked."""
     if (call := read_call(row)) is None:

@@ -1,6 +1,7 @@
 """Reads the masked arguments and error of rows, for lists and searches.
 
-A payload may have megabytes, so the database leaves out every value above a size.
+A payload may have megabytes, so the database leaves out every value above a size. A compressed
+body is left out as soon as it expands beyond that size.
 """
 
 from collections.abc import Collection
@@ -10,11 +11,13 @@ from django.db.models import Case, QuerySet, When
 from django.db.models.functions import Coalesce, Length
 from django.db.models.lookups import LessThanOrEqual
 
-from coordination.celery_outbox.operator.arguments import masked_line
+from coordination.celery_outbox.operator.arguments import decoded_size, masked_line
 from coordination.celery_outbox.operator.failures import error_line_of
 from coordination.celery_outbox.tables import CeleryMessage
 
 VALUE_BYTES_MAX: Final = 64_000
+TOTAL_BYTES_MAX: Final = 16_000_000
+"""How much one call decodes. The arguments of further rows count as too long."""
 LARGE_COLUMNS: Final = ("payload", "failure")
 
 
@@ -26,7 +29,7 @@ class RowTexts(NamedTuple):
     """None if they are not stored, not readable or too long."""
     error: str
     size: int
-    """The bytes that were read."""
+    """The bytes that were read, after decompression."""
 
 
 def stored_size() -> Any:
@@ -42,19 +45,27 @@ def read_texts(ids: Collection[str], *, using: str) -> dict[str, RowTexts]:
         small_payload=_if_small("payload"),
         small_failure=_if_small("failure"),
     )
-    return {row.pk: _to_texts(row) for row in rows}
+    texts = {}
+    bytes_left = TOTAL_BYTES_MAX
+    for row in rows:
+        texts[row.pk] = _to_texts(row, bytes_max=max(0, min(VALUE_BYTES_MAX, bytes_left)))
+        bytes_left -= texts[row.pk].size
+    return texts
 
 
 def _if_small(column: str) -> Case:
     return Case(When(LessThanOrEqual(Length(column), VALUE_BYTES_MAX), then=column))
 
 
-def _to_texts(row: Any) -> RowTexts:
+def _to_texts(row: Any, *, bytes_max: int) -> RowTexts:
     row.payload = row.small_payload
     row.failure = row.small_failure
+    size = decoded_size(row, bytes_max)
+    if size > bytes_max:
+        row.payload = None
     return RowTexts(
         has_payload=row.payload_size is not None,
         arguments=masked_line(row),
         error=error_line_of(row),
-        size=len(row.payload or b"") + len(row.failure or b""),
+        size=size + len(row.failure or b""),
     )

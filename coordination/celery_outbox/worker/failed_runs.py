@@ -11,6 +11,7 @@ from coordination.celery_outbox.hidden_arguments import CanvasCall
 from coordination.celery_outbox.stored_failures import StoredFailure
 from coordination.connections import celery_calls, celery_results
 from coordination.security.encryption import for_logging
+from coordination.security.quoted_secrets import Secrets
 from coordination.security.tracebacks import traceback_text
 
 logger = logging.getLogger(__name__)
@@ -21,18 +22,26 @@ def describe(error: BaseException, task: Any, request: Mapping[str, Any], row_id
     if not conf.current().celery_failed_ttl_ms:
         return ""
     try:
-        substitutes = hidden_arguments.substitutes(request, request)
-        # Celery merges the message's headers into the request.
-        options = {**request, "headers": {**request, **(request.get("headers") or {})}}
-        call = CanvasCall(
-            task.name, request.get("args"), request.get("kwargs"), options, substitutes
-        )
-        found = hidden_arguments.find(call, hidden_arguments.registered_in(task.app))
-        failure = StoredFailure(traceback_text(error), is_searched=True).without(found.secrets())
+        secrets = _secrets_of(task, request)
+        failure = StoredFailure(traceback_text(error, secrets), is_searched=True).without(secrets)
         return b64encode(stored_failures.to_column(failure, row_id)).decode()
     except Exception as cause:  # noqa: BLE001 - the run must end, whatever its objects raise
         logger.warning("The error of a Celery task is not stored: %s", for_logging(cause))
         return ""
+
+
+def _secrets_of(task: Any, request: Mapping[str, Any]) -> Secrets:
+    """Return what is hidden in a call as it was delivered, and as the task has left it."""
+    headers = {**request, **(request.get("headers") or {})}  # Celery merges them into the request
+    delivered = {**request, **celery_calls.delivered_call(request["id"])}
+    substitutes = hidden_arguments.substitutes(request, delivered)
+    find_parameters = hidden_arguments.registered_in(task.app)
+    texts: set[str] = set()
+    for values in (delivered, request):
+        options = {**values, "headers": headers}
+        call = CanvasCall(task.name, values.get("args"), values.get("kwargs"), options, substitutes)
+        texts |= hidden_arguments.find(call, find_parameters).secrets().texts
+    return Secrets(texts)
 
 
 def start_over(task: Any, request: dict[str, Any]) -> None:

@@ -15,7 +15,6 @@ from coordination.security import encryption
 from coordination.security.failures import FailureSite, capture
 from coordination.security.hidden_values import secrets_in
 from coordination.security.quoted_secrets import Secrets, attach
-from coordination.security.redaction import redact_text
 from coordination.security.tracebacks import error_text
 
 logger = logging.getLogger("coordination.queues.client.consumer")
@@ -37,7 +36,7 @@ def hiding_secrets(error: object, deliveries: Sequence[Delivery | str]) -> objec
             attach(exception, find)
     if not isinstance(error, BaseException):
         with suppress(Exception):  # a message that cannot be decoded must still be settled
-            return find().mask_for_storage(error_text(error), redact_text)
+            return error_text(error, find())
     return error
 
 

@@ -16,6 +16,8 @@ from coordination.kernel import typed_values
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import branch_gid
 from coordination.runtime import deadlines
+from coordination.security.hidden_values import secrets_in
+from coordination.security.tracebacks import stored_text
 from coordination.transactions import spans
 from coordination.transactions.branches import step_failures
 from coordination.transactions.core.types import (
@@ -56,7 +58,7 @@ def prepare(work: BranchWork) -> BranchBallot:
     response = _call(work, PREPARE, work.remaining_ms)
     hit("branch.prepare.after")
     if not response.accepted:
-        reason = response.reason[:REASON_CHARS_MAX] or f"{work.participant} refused"
+        reason = _reason(work, response) or f"{work.participant} refused"
         # A cancel is still sent, because a call that timed out may still be running in the service.
         actual = ActualOutcome.HEURISTIC_COMMIT if response.committed else None
         return BranchBallot(
@@ -80,10 +82,8 @@ def finish(work: BranchWork, outcome: Outcome) -> BranchResult:
         returned = response.returned if committed else None
         return BranchResult(seq=work.seq, actual=ActualOutcome(outcome.value), returned=returned)
     actual = ActualOutcome.HEURISTIC_ROLLBACK if committed else ActualOutcome.HEURISTIC_COMMIT
-    reason = (
-        f"the service answered {phase} with 409: "
-        f"{response.reason[:REASON_CHARS_MAX] or 'no reason given'}"
-    )
+    given = _reason(work, response) or "no reason given"
+    reason = f"the service answered {phase} with 409: {given}"
     return BranchResult(seq=work.seq, actual=actual, reason=reason)
 
 
@@ -108,6 +108,12 @@ def finish_all(works: Sequence[BranchWork], outcome: Outcome) -> list[BranchResu
 def _call(work: BranchWork, phase: str, remaining_ms: int | None) -> http_client.ServiceResponse:
     body, save = request_body(work, phase), partial(step_failures.save_reported, work)
     return http_client.call(work.participant, body, remaining_ms=remaining_ms, on_failure=save)
+
+
+def _reason(work: BranchWork, response: http_client.ServiceResponse) -> str:
+    """Return the start of a service's reason, without the secrets of the branch's arguments."""
+    secrets = secrets_in(typed_values.unwrap(work.args))
+    return stored_text(response.reason, secrets, REASON_CHARS_MAX)
 
 
 def _call_concurrently[T](

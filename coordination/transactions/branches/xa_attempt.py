@@ -49,7 +49,8 @@ from coordination.kernel.server_advice import with_prepare_advice
 from coordination.runtime import clock, deadlines
 from coordination.runtime.attempt_context import attempt_in_worker
 from coordination.security import encryption
-from coordination.security.tracebacks import without_attached
+from coordination.security.quoted_secrets import attached_to
+from coordination.security.tracebacks import stored_text
 from coordination.transactions import spans
 from coordination.transactions.branches import (
     cross_database_guard,
@@ -63,7 +64,7 @@ from coordination.transactions.branches.nested_enlistment import enlist
 from coordination.transactions.branches.retries import BodyRetries
 from coordination.transactions.branches.step_failures import Sequel
 from coordination.transactions.core.endings import as_failed_vote, is_failed_vote
-from coordination.transactions.core.types import BranchWork, Form, Vote
+from coordination.transactions.core.types import REASON_LENGTH_MAX, BranchWork, Form, Vote
 from coordination.transactions.errors import (
     AttemptPostponed,
     BranchBusy,
@@ -686,9 +687,11 @@ def describe_error(error: Exception) -> str:
     try:
         if encryption.current_key_id() is not None:
             return as_failed_vote(_describe_without_values(error))
+        secrets = attached_to(error)
         if isinstance(error, StatementError) and is_failed_vote(str(error)):
-            return without_attached(str(error), error)
-        return as_failed_vote(without_attached(f"{type(error).__name__}: {error}", error))
+            return stored_text(str(error), secrets, REASON_LENGTH_MAX)
+        description = f"{type(error).__name__}: {error}"
+        return as_failed_vote(stored_text(description, secrets, REASON_LENGTH_MAX))
     except Exception:  # noqa: BLE001 - __str__ itself may raise
         return as_failed_vote(type(error).__name__)
 

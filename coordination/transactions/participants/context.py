@@ -12,13 +12,15 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import typed_values
 from coordination.kernel.callables import require_eager_result
+from coordination.kernel.json_values import json_copy
 from coordination.runtime import clock, hand_overs
 from coordination.security import encryption
 from coordination.security.hidden_values import secrets_in
 from coordination.security.quoted_secrets import attach
-from coordination.security.redaction import redact_text
+from coordination.security.tracebacks import stored_text
 from coordination.transactions.core import results
 from coordination.transactions.core.results import Returned
+from coordination.transactions.core.types import REASON_LENGTH_MAX
 from coordination.transactions.participants import tenancy
 from coordination.transactions.stores.encrypted_values import after_commit_context
 
@@ -88,9 +90,9 @@ class Context:
         token = _current.set(self)
         self._args = args
         try:
-            return require_eager_result(
-                tenancy.call(body, self, typed_values.unwrap(args)), what="its code"
-            )
+            # The code may change its copy. `args` must still mask its errors and serve later steps.
+            own = typed_values.unwrap(json_copy(args))
+            return require_eager_result(tenancy.call(body, self, own), what="its code")
         except asyncio.CancelledError as error:
             # This comes from an event loop that the body ran. It must not stop the worker.
             raise RuntimeError("an asyncio task that the participant ran was cancelled") from error
@@ -108,7 +110,7 @@ class Context:
     def _reject(self, reason: str) -> NoReturn:
         """Fail the attempt because its code has broken one of Concord's rules."""
         secrets = secrets_in(typed_values.unwrap(self._args))
-        self.refusal = secrets.mask_for_storage(str(reason), redact_text)
+        self.refusal = stored_text(str(reason), secrets, REASON_LENGTH_MAX)
         raise VotedNo(self.refusal)
 
     def after_commit(self, signature: Signature[Any] | Task[..., Any]) -> None:

@@ -392,3 +392,20 @@ def test_service_keeps_the_traceback_and_sends_its_frames_without_source() -> No
     assert sent["traceback"].endswith("in raises\nKeyError: 10")
     assert (saved.attempt, saved.worker) == (30, sent["worker"])
     assert "raise KeyError(cents)" in saved.texts["traceback"]
+
+
+@participant("test.http.verbose", using="bank_b")
+def verbose(ctx: Context, card: dict[str, str], *, raises: bool) -> None:
+    reason = f"{card.pop('password')} is refused" + "." * 900_000
+    if raises:
+        raise ValueError(reason)
+    ctx.vote_no(reason)
+
+
+@pytest.mark.parametrize("raises", [False, True])
+def test_reason_is_cut_and_lacks_a_secret_that_the_participant_has_removed(raises: bool) -> None:
+    args = {"card": {"password": "Zq-plum"}, "raises": raises}
+    refused = post(request_body(participant="test.http.verbose", args=args))
+
+    assert (refused.status, len(refused.body["reason"])) == (409, 2_000)
+    assert "Zq" not in json.dumps(refused.body)

@@ -4,7 +4,15 @@ import pytest
 
 from coordination.security.clear_errors import without_message
 from coordination.security.encryption import HIDDEN
-from coordination.security.tracebacks import TRACEBACK_CHARS_MAX, redact_traceback, traceback_text
+from coordination.security.quoted_secrets import Secrets
+from coordination.security.tracebacks import (
+    ERROR_CHARS_MAX,
+    PART_CHARS_MAX,
+    TRACEBACK_CHARS_MAX,
+    error_text,
+    redact_traceback,
+    traceback_text,
+)
 
 
 def descend(depth, message):
@@ -48,3 +56,17 @@ def test_long_traceback_keeps_both_ends_and_can_still_be_masked():
 )
 def test_only_a_message_that_encryption_would_hide_is_removed(reason, kept):
     assert without_message(reason) == (f"{kept} {HIDDEN}" if kept else reason)
+
+
+@pytest.mark.parametrize("secret", ["Zq-plum", "Zq\0plum", "Zq" + "-plum" * 900])
+def test_no_position_of_a_cut_leaves_a_part_of_a_secret(secret):
+    secrets = Secrets([secret])
+    for filler in range(20):
+        error = ValueError("." * (PART_CHARS_MAX - 12 - filler) + secret)
+        assert "Z" not in secrets.mask(traceback_text(error, secrets))
+        assert "Z" not in error_text("." * (ERROR_CHARS_MAX - filler) + secret, secrets)
+
+
+def test_secret_that_no_cut_splits_stays_for_an_operator_to_reveal():
+    error = ValueError("plum" + "." * PART_CHARS_MAX)
+    assert "plum" in traceback_text(error, Secrets(["plum"]))

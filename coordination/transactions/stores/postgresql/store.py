@@ -27,6 +27,7 @@ from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.core.results import REFERENCES, sources, substitute
 from coordination.transactions.core.types import (
+    REASON_LENGTH_MAX,
     SKIPPED_REASON,
     BeginResult,
     BranchBallot,
@@ -56,7 +57,7 @@ from coordination.transactions.stores.postgresql.rows import (
 
 logger = logging.getLogger(__name__)
 
-REASON_LENGTH_MAX, ACTOR_LENGTH_MAX = 2_000, 100
+ACTOR_LENGTH_MAX = 100
 USUAL_ATTEMPTS = 2
 """A branch that never fails is claimed once to prepare, and once to finish."""
 FINISH_DEADLINE_MS = 3_000

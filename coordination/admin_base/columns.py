@@ -14,6 +14,7 @@ from django.utils import timezone
 from django.utils.html import format_html
 from django.utils.translation import gettext
 
+from coordination.kernel.timestamps import in_zone
 from coordination.security.redaction import HiddenValue, redact_record, revealed
 from coordination.security.tracebacks import redact_traceback
 from coordination.translatable import Text
@@ -130,9 +131,9 @@ def time_element(moment: datetime) -> str:
     In the browser, `admin.js` converts the time to the viewer's time zone.
     """
     aware = timezone.make_aware(moment) if timezone.is_naive(moment) else moment
-    iso = aware.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    iso = in_zone(aware, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     return format_html(
         '<time class="concord-time" datetime="{0}" title="{0}">{1}</time>',
         iso,
-        f"{timezone.localtime(aware):%Y-%m-%d %H:%M:%S %Z}",
+        f"{in_zone(aware, timezone.get_current_timezone()):%Y-%m-%d %H:%M:%S %Z}",
     )

@@ -9,6 +9,8 @@ from typing import Any, Final, Literal
 from django.utils.translation import gettext as _
 
 from coordination.health.types import HealthStatus, Problem
+from coordination.kernel.text_sanitizer import printable
+from coordination.kernel.timestamps import in_zone
 
 SUBJECT_CHARS_MAX: Final = 200
 
@@ -50,7 +52,7 @@ class Alert:
             template = _("[{node}] Down: {title}")
         else:
             template = _("[{node}] Degraded: {title}")
-        line = " ".join(template.format(node=self.node, title=self.problem.title).split())
+        line = printable(template.format(node=self.node, title=self.problem.title))
         return line if len(line) <= SUBJECT_CHARS_MAX else f"{line[: SUBJECT_CHARS_MAX - 1]}…"
 
 
@@ -67,9 +69,9 @@ def webhook_payload(alert: Alert) -> dict[str, Any]:
             "cause": problem.cause.value,
             "subject": problem.subject,
             "status": problem.status.value,
-            "title": str(problem.title),
-            "effect": str(problem.effect),
-            "fix": str(problem.fix),
+            "title": printable(str(problem.title)),
+            "effect": printable(str(problem.effect)),
+            "fix": printable(str(problem.fix)),
             "command": problem.command,
             "affected": [{"kind": each.kind, "name": each.name} for each in problem.affected],
             "started_at": _iso(alert.started_at),
@@ -94,8 +96,9 @@ def email_body(alert: Alert) -> str:
         facts.append(_("Affected: {names}").format(names=names))
     if alert.url:
         facts.append(_("Details: {url}").format(url=alert.url))
-    return "\n\n".join(filter(None, [*paragraphs, "\n".join(facts)])) + "\n"
+    escaped = [*map(printable, paragraphs), "\n".join(map(printable, facts))]
+    return "\n\n".join(filter(None, escaped)) + "\n"
 
 
 def _iso(moment: datetime | None) -> str | None:
-    return None if moment is None else f"{moment.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
+    return None if moment is None else f"{in_zone(moment, UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -1,6 +1,7 @@
-"""Cleans text so that every store can hold it: no NUL characters and no lone surrogates."""
+"""Cleans text for the stores, which reject some characters, and for terminals, logs and alerts."""
 
 import json
+import unicodedata
 from collections.abc import Collection
 
 from coordination.exceptions import InvalidArgument
@@ -29,6 +30,22 @@ def unstorable_reason(text: str) -> str | None:
 def storable(text: str) -> str:
     """Return `text` with NUL characters and lone surrogates replaced."""
     return text.replace("\x00", "\N{REPLACEMENT CHARACTER}").encode(errors="replace").decode()
+
+
+def printable(text: str) -> str:
+    r"""Return `text` as one line, with escapes such as `\n` and `\x1b` for its control characters.
+
+    Celery accepts any name for a task or a queue. Unescaped, such a name could forge a line of
+    output, reverse its direction, or send commands to the terminal.
+    """
+    if text.isprintable():
+        return text
+    return "".join(char if _is_harmless(char) else ascii(char)[1:-1] for char in text)
+
+
+def _is_harmless(char: str) -> bool:
+    # Translations have no-break spaces, which Python does not count as printable.
+    return char.isprintable() or unicodedata.category(char) == "Zs"
 
 
 def storable_json(text: str) -> str:

@@ -1,6 +1,6 @@
 """Converts between aware datetimes and the stores' timestamps, in microseconds since 1970."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, tzinfo
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _MICROSECOND = timedelta(microseconds=1)
@@ -37,6 +37,22 @@ def iso_to_us(text: str) -> int:
 
 _FIRST_US = to_us(datetime.min.replace(tzinfo=UTC))
 _LAST_US = to_us(datetime.max.replace(tzinfo=UTC))
+
+
+def nearest_datetime(microseconds: int) -> datetime:
+    """Like `from_us`, for display: a time outside the years 1 to 9999 becomes the nearest one.
+
+    The last hours of 9999 in a zone west of Greenwich, which stand for "never", are such a time.
+    """
+    return from_us(min(max(microseconds, _FIRST_US), _LAST_US))
+
+
+def in_zone(at: datetime, zone: tzinfo) -> datetime:
+    """Convert an aware datetime for display. If `zone` cannot express it, return it in UTC."""
+    try:
+        return at.astimezone(zone)
+    except OverflowError:
+        return nearest_datetime(to_us(at))
 
 
 def checked_us(microseconds: int) -> int:

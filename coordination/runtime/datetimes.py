@@ -10,6 +10,8 @@ from django.conf import settings
 from django.db import connections
 from django.utils import timezone
 
+from coordination.kernel.timestamps import in_zone
+
 
 def instants(moment: datetime) -> list[datetime]:
     """Return the UTC times that `moment` can mean, in order.
@@ -18,9 +20,9 @@ def instants(moment: datetime) -> list[datetime]:
     skips.
     """
     if timezone.is_aware(moment):
-        return [moment.astimezone(UTC)]
+        return [in_zone(moment, UTC)]
     zone = timezone.get_default_timezone()
-    return sorted({moment.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1)})
+    return sorted({in_zone(moment.replace(tzinfo=zone, fold=fold), UTC) for fold in (0, 1)})
 
 
 def for_orm(moment: datetime) -> datetime:

@@ -1,14 +1,15 @@
-"""Masks secrets in Concord's log records and OpenTelemetry spans."""
+"""Masks secrets in Concord's log records and OpenTelemetry spans, and escapes its log messages."""
 
 import logging
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cache
 from typing import Final
 
 from coordination.connections import tracing
 from coordination.exceptions import CoordinationError
+from coordination.kernel.text_sanitizer import printable
 from coordination.runtime.patches import logging_patches
 from coordination.security import encryption
 from coordination.security.quoted_secrets import Secrets, attached_to
@@ -32,7 +33,7 @@ def install() -> None:
 def _redact_own_record(record: logging.LogRecord) -> None:
     package = str(record.name).partition(".")[0]
     if package in _PACKAGES or (package == "dashboard" and _is_own_dashboard()):
-        _redact_log_record(record)
+        _redact_log_record(record, clean=lambda message: printable(redact_text(message)))
     elif package == "celery" and isinstance(record.args, dict) and _is_own_task(record.args):
         # Celery passes the same dict to the handlers as `extra`, so it is changed in place.
         record.args.update(redact(record.args))
@@ -60,13 +61,15 @@ def _is_own_task(context: Mapping[str, object]) -> bool:
     return str(context.get("name")).startswith("coordination.")
 
 
-def _redact_log_record(record: logging.LogRecord) -> None:
+def _redact_log_record(
+    record: logging.LogRecord, clean: Callable[[str], str] = redact_text
+) -> None:
     if isinstance(record.msg, dict):  # structlog formats its events later
         record.msg = redact(record.msg)
     else:
         with suppress(Exception):  # the handler reports a message that cannot be formatted
             message = record.getMessage()
-            if (masked := redact_text(message)) != message:
+            if (masked := clean(message)) != message:
                 record.msg, record.args = masked, ()
     error = record.exc_info[1] if isinstance(record.exc_info, tuple) else None
     if error is not None and (safe := redact_exception(error)) is not error:

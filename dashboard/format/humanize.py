@@ -6,11 +6,10 @@ be shared between viewers, who may use different languages.
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
-
 from django.utils.translation import gettext as _
 
 from coordination.admin_base.durations import duration as duration  # noqa: PLC0414 - re-exported
+from coordination.kernel.timestamps import nearest_datetime
 
 
 def span(ms: int) -> str:
@@ -31,18 +30,17 @@ def clock(ms: int | None, *, exact: bool = True) -> str:
     """Format a timestamp as the time of day in UTC, with milliseconds if `exact`."""
     if ms is None:
         return ""
-    moment = datetime.fromtimestamp(ms / 1000, UTC)
-    return f"{moment:%H:%M:%S}" + (f".{ms % 1000:03d}" if exact else "")
+    return nearest_datetime(ms * 1000).time().isoformat("milliseconds" if exact else "seconds")
 
 
 def date_time(ms: int) -> str:
     """Format a timestamp as `2026-11-23 12:03:21` in UTC."""
-    return f"{datetime.fromtimestamp(ms / 1000, UTC):%Y-%m-%d %H:%M:%S}"
+    return f"{nearest_datetime(ms * 1000):%Y-%m-%d %H:%M:%S}"
 
 
 def iso(ms: int) -> str:
     """Format a timestamp as `2026-11-23T12:03:21.000Z`."""
-    return f"{datetime.fromtimestamp(ms // 1000, UTC):%Y-%m-%dT%H:%M:%S}.{ms % 1000:03d}Z"
+    return nearest_datetime(ms * 1000).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def rate(value: float | None) -> str:

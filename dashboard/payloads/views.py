@@ -14,6 +14,7 @@ from coordination.admin_base.operator_actions import ActionAttempt
 from coordination.admin_base.reveal import audited_reveal
 from coordination.audit.actions import Action
 from coordination.exceptions import CoordinationError
+from coordination.kernel.text_sanitizer import unstorable_reason
 from coordination.security.redaction import redact, revealed
 
 from ..package import reverse_page
@@ -50,8 +51,10 @@ def reveal(request: HttpRequest, attempt: ActionAttempt, kind: str) -> HttpRespo
 
 def _find_source(kind: str, name: str) -> tuple[PayloadSource, str]:
     """Return the `PayloadSource` for this kind of object, and the URL of the object's page."""
+    # Celery accepts any text as a task's id. All other names are validated.
+    is_valid = unstorable_reason(name) is None if kind == "celery_task" else name.isprintable()
     try:
-        if name.isprintable():
+        if is_valid:
             return SOURCES[kind], SOURCES[kind].url(name)
     except KeyError, NoReverseMatch, ValueError:
         pass

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from coordination.kernel.events import StoreEvent
+from coordination.kernel.text_sanitizer import printable
 from coordination.kernel.violations import Finding
 from coordination.locks.observe.checker import (
     IDS_REMEMBERED,
@@ -167,10 +168,10 @@ def _matches(stored: StoredHolder, hold: AuditedHold | None) -> bool:
 
 def _as_evidence(holders: Sequence[StoredHolder | AuditedHold]) -> list[dict[str, object]]:
     return [
-        {name: _printable(getattr(holder, name)) for name in StoredHolder._fields}
+        {name: _escaped(getattr(holder, name)) for name in StoredHolder._fields}
         for holder in holders[:IDS_REMEMBERED]
     ]
 
 
-def _printable(value: object) -> object:
-    return ascii(value) if isinstance(value, str) and not value.isprintable() else value
+def _escaped(value: object) -> object:
+    return printable(value) if isinstance(value, str) else value

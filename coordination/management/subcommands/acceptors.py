@@ -14,6 +14,7 @@ from coordination.consensus.operations import bootstrap
 from coordination.consensus.stores.backends import quorum
 from coordination.consensus.stores.paxos.store import PaxosRegisters
 from coordination.management.command_origin import command_origin
+from coordination.management.output import write_lines
 
 DEADLINE_MS = 10_000
 
@@ -67,7 +68,7 @@ def handle(options: Mapping[str, Any]) -> int:
         sys.stdout.write(json.dumps({"counting": voters, "acceptors": acceptors}) + "\n")
     else:
         for alias, can_vote, detail in statuses:
-            sys.stdout.write(f"{'good' if can_vote else 'BAD '}  {alias}  {detail}\n")
+            write_lines(f"{'good' if can_vote else 'BAD '}  {alias}  {detail}")
     return 0 if voters > len(statuses) // 2 else 1
 
 

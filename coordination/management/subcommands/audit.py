@@ -9,6 +9,7 @@ from typing import Any
 
 from coordination.audit import repository
 from coordination.audit.verification import verify
+from coordination.management.output import write_lines
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -41,5 +42,5 @@ def handle(options: Mapping[str, Any]) -> int:
         lines = [f"The audit log is intact. Entries: {report.entries}", f"Head: {report.head}"]
     else:
         lines = ["The audit log is empty."]
-    sys.stdout.write("\n".join(lines) + "\n")
+    write_lines(*lines)
     return 1 if report.problems else 0

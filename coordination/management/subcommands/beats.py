@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from collections.abc import Mapping
 from typing import Any
 
@@ -15,6 +14,7 @@ from coordination.exceptions import InvalidArgument
 from coordination.health.rules.text_parts import concord_command
 from coordination.kernel.reprs import short_repr
 from coordination.management.command_origin import command_origin
+from coordination.management.output import write_entry, write_lines
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -34,9 +34,9 @@ def handle(options: Mapping[str, Any]) -> int:
         return 0
     beats = read_beats()
     for beat in beats:
-        sys.stdout.write("\n  ".join(_describe(beat)) + "\n")
+        write_entry(*_describe(beat))
     if not beats:
-        sys.stdout.write("No Celery beat is known.\n")
+        write_lines("No Celery beat is known.")
     return int(any(beat.is_stopped for beat in beats))
 
 
@@ -48,7 +48,7 @@ def _dismiss(beat_id: str, *, reason: str) -> None:
             f"No beat with the id {short_repr(beat_id)} has been stopped for "
             f"{STOPPED_MS // 1000} seconds. Run `concord beats` to list the beats."
         )
-    sys.stdout.write(f"Dismissed the beat {beat_id}.\n")
+    write_lines(f"Dismissed the beat {beat_id}.")
 
 
 def _describe(beat: BeatRecord) -> list[str]:

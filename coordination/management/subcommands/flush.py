@@ -21,6 +21,7 @@ from coordination.caches.client.write_back.flusher import ROWS_MIN, Flusher
 from coordination.exceptions import CoordinationError
 from coordination.kernel.suggestions import unknown_message
 from coordination.management.command_origin import command_origin
+from coordination.management.output import write_lines
 from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.runtime.attempt_context import run_worker_job
 from coordination.runtime.shutdown import stop_on_signal
@@ -148,4 +149,4 @@ def _print_balances(selected: Mapping[str, WriteBackCache], *, as_json: bool) ->
         return
     for alias, counts in balances.items():
         summary = ", ".join(f"{name} {value}" for name, value in counts.items())
-        sys.stdout.write(f"{alias}: {summary}\n")
+        write_lines(f"{alias}: {summary}")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from collections.abc import Mapping
 from typing import Any
 
@@ -14,6 +13,7 @@ from coordination.exceptions import InvalidArgument
 from coordination.health.losses import acknowledge_loss, read_losses, read_moves
 from coordination.health.rules.text_parts import concord_command
 from coordination.management.command_origin import command_origin
+from coordination.management.output import write_entry, write_lines
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -37,7 +37,7 @@ def handle(options: Mapping[str, Any]) -> int:
             raise InvalidArgument(
                 f"{store!r} has no unacknowledged loss {seen}. Run `concord losses` again."
             )
-        sys.stdout.write(f"Acknowledged the loss {seen} of {store}.\n")
+        write_lines(f"Acknowledged the loss {seen} of {store}.")
     losses = read_moves(fresh=True)
     # Only an observer finds other losses, and it needs PostgreSQL.
     if database.is_postgresql(conf.current().transactions.using):
@@ -47,7 +47,7 @@ def handle(options: Mapping[str, Any]) -> int:
         command = concord_command("losses", "--acknowledge", problem.subject, loss.seen)
         names = [f"Affected: {each.kind} {each.name}" for each in problem.affected]
         lines = [problem.title, problem.effect, *names, problem.fix, f"{command} --reason '…'"]
-        sys.stdout.write("\n  ".join(map(str, lines)) + "\n")
+        write_entry(*lines)
     if not losses:
-        sys.stdout.write("There is no unacknowledged loss.\n")
+        write_lines("There is no unacknowledged loss.")
     return int(bool(losses))

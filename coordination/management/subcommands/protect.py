@@ -1,11 +1,11 @@
 """Apply a ZooKeeper store's ACL to the znodes that already exist."""
 
-import sys
 from argparse import ArgumentParser
 from collections.abc import Mapping
 from typing import Any
 
 from coordination import registry
+from coordination.management.output import write_lines
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -20,8 +20,8 @@ def handle(options: Mapping[str, Any]) -> None:
     from coordination.connections.zookeeper.existing_nodes import apply_acl
 
     change = apply_acl(store)
-    sys.stdout.write(f"Nodes that now have the ACL of store {store.alias!r}: {change.nodes}.\n")
+    write_lines(f"Nodes that now have the ACL of store {store.alias!r}: {change.nodes}.")
     if "world:anyone" in store.security.acl:
-        sys.stdout.write("The ACL includes world:anyone, so every client still has access.\n")
+        write_lines("The ACL includes world:anyone, so every client still has access.")
     for path in change.skipped:
-        sys.stdout.write(f"{path} is unchanged, because it is shared with other applications.\n")
+        write_lines(f"{path} is unchanged, because it is shared with other applications.")

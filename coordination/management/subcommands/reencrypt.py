@@ -1,6 +1,5 @@
 """Rewrite stored values with the first encryption key, and report which keys are still needed."""
 
-import sys
 import threading
 from argparse import ArgumentParser
 from collections.abc import Iterator, Mapping
@@ -21,6 +20,7 @@ from coordination.exceptions import CoordinationError
 from coordination.fencing import reencryption as fencing
 from coordination.locks.continuations import reencryption as continuations
 from coordination.management import shared_reencryption
+from coordination.management.output import write_lines
 from coordination.queues import history_reencryption
 from coordination.queues import reencryption as queues
 from coordination.runtime import clock
@@ -89,7 +89,9 @@ def handle(options: Mapping[str, Any]) -> int:
         run.scan_all()
         if run.complete and progress.total().rewritten:
             # A value can move behind the cursor, as a message does from the outbox to its queue.
-            _print(f"Rewrote {progress.total().rewritten} values. Checking that none was missed.")
+            write_lines(
+                f"Rewrote {progress.total().rewritten} values. Checking that none was missed."
+            )
             progress.verifying, progress.locations = True, {}
             run.scan_all()
     if run.complete and checkpoint is not None:
@@ -101,7 +103,7 @@ def _open_checkpoint(progress: ScanProgress, path: Path) -> None:
     try:
         if path.exists():
             progress.resume(path)
-            _print(f"Resuming from {path}.")
+            write_lines(f"Resuming from {path}.")
         progress.save(path)
     except OSError as error:
         raise CommandError(
@@ -144,7 +146,7 @@ class ReencryptionRun:
             if self.checkpoint is not None:
                 self.progress.save(self.checkpoint)
             if totals.done or clock.monotonic() >= print_at:
-                _print(f"{location.name}: {_counts(totals)}{'' if totals.done else ' so far'}")
+                write_lines(f"{location.name}: {_counts(totals)}{'' if totals.done else ' so far'}")
                 print_at = clock.monotonic() + PROGRESS_EVERY_S
 
     @contextmanager
@@ -153,7 +155,7 @@ class ReencryptionRun:
             yield
         except (CoordinationError, StatementError, django.db.Error, *UNREACHABLE) as error:
             self.unreachable.append(name)
-            _print(f"{name}: could not be scanned: {str(error).strip()}")
+            write_lines(f"{name}: could not be scanned: {str(error).strip()}")
 
 
 def _counts(totals: ScanTotals) -> str:
@@ -170,7 +172,7 @@ def _report(run: ReencryptionRun) -> int:
     """Print whether each encryption key is still needed, and return the exit status."""
     total, current = run.progress.total(), run.progress.key_id
     configured, doubt = conf.current().encryption.keys, _doubt(run, total)
-    _print(NOT_COVERED)
+    write_lines(NOT_COVERED)
     for key_id in [*configured, *sorted(filter(None, total.by_key.keys() - configured.keys()))]:
         count = total.by_key[key_id]
         if key_id == current:
@@ -181,18 +183,18 @@ def _report(run: ReencryptionRun) -> int:
             verdict = f"is still needed by {count} values"
         else:
             verdict = f"may still be needed, because {doubt}" if doubt else "is no longer needed"
-        _print(f"Key {key_id!r} {verdict}.")
+        write_lines(f"Key {key_id!r} {verdict}.")
     if places := [name for name, each in run.progress.locations.items() if each.reasons]:
-        _print(
+        write_lines(
             f"{total.reasons} reasons of aborts and retries, such as those passed to vote_no(), "
             f"cannot be encrypted. They stay until they are pruned, in: {'; '.join(places)}."
         )
     if total.by_key[None] or not (places or doubt):
-        _print(f"{total.by_key[None]} values are in clear text.")
+        write_lines(f"{total.by_key[None]} values are in clear text.")
     else:
-        _print(f"No {'other ' if places else ''}clear text was found.")
+        write_lines(f"No {'other ' if places else ''}clear text was found.")
     if doubt:
-        _print(f"The result is incomplete, because {doubt}.")
+        write_lines(f"The result is incomplete, because {doubt}.")
     if not run.complete:
         return EXIT_INCOMPLETE
     return EXIT_VALUES_REMAIN if doubt or total.by_key.keys() - {current} else 0
@@ -210,8 +212,3 @@ def _doubt(run: ReencryptionRun, total: ScanTotals) -> str:
     if total.uninspected:
         return f"{total.uninspected} values could not be inspected"
     return f"{total.unreadable} values could not be decrypted" if total.unreadable else ""
-
-
-def _print(line: str) -> None:
-    sys.stdout.write(f"{line}\n")
-    sys.stdout.flush()

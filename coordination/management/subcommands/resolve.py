@@ -17,6 +17,7 @@ from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.connecting import one_line
 from coordination.exceptions import InvalidArgument
 from coordination.management.command_origin import command_origin
+from coordination.management.output import write_lines
 from coordination.transactions import operations
 from coordination.transactions.core import branch_names
 from coordination.transactions.core.types import Outcome
@@ -94,8 +95,10 @@ def handle(options: Mapping[str, Any]) -> None:
     """Run the requested action and print its result. Raises CommandError or CoordinationError."""
     with command_origin(), translation.override(None):
         result = _run_action(options)
-    sys.stdout.write(json.dumps(result, indent=2) if options["json"] else _as_text(result))
-    sys.stdout.write("\n")
+    if options["json"]:
+        sys.stdout.write(json.dumps(result, indent=2) + "\n")
+    else:
+        write_lines(*_as_lines(result))
     if locked := result.get("locked"):
         raise CommandError(f"Could not free the rows in: {', '.join(locked)}.")
     if "incomplete" in result and not result["in_doubt"]:  # that must not pass as an all-clear
@@ -250,20 +253,20 @@ def _reason(options: Mapping[str, Any], action: Action) -> str:
     return reason
 
 
-def _as_text(result: dict[str, Any]) -> str:
+def _as_lines(result: dict[str, Any]) -> list[str]:
     if "orphans" in result:
         lines = [
             f"{each['gid']}  {each['outcome'] or 'not changed'}  {each['ended']} branches "
             f"finished  {each['because']}"
             for each in result["orphans"]
         ]
-        return "\n".join(lines) or "No orphaned branches were found."
+        return lines or ["No orphaned branches were found."]
     if "waits" in result:
         result = result | {"outcome": result["outcome"] or "not known yet"}
     if locked := result.get("locked"):
         result = result | {"locked": ", ".join(locked)}
     if "in_doubt" not in result:
-        return "\n".join(f"{key}: {value}" for key, value in result.items())
+        return [f"{key}: {value}" for key, value in result.items()]
     lines = [
         f"{each['branch']}  in {each['database']}  prepared {each['prepared_s']:g} s ago  "
         + _outcome_text(each)
@@ -277,7 +280,7 @@ def _as_text(result: dict[str, Any]) -> str:
     lines += [f"store {alias} is unreachable: {reason}" for alias, reason in result["unseen"]]
     if "incomplete" in result:
         lines.append(f"Other branches could not be listed: {result['incomplete']}")
-    return "\n".join(lines) or "No branches are in doubt."
+    return lines or ["No branches are in doubt."]
 
 
 def _outcome_text(each: Mapping[str, Any]) -> str:

@@ -20,6 +20,7 @@ from coordination.counters.core.events import counter_key, parse_counter_key
 from coordination.counters.observe.replay import replay as replay_counters
 from coordination.locks.observe.replay import replay_lock_history as replay_locks
 from coordination.management.observer_standby import require_readable_format
+from coordination.management.output import write_lines
 from coordination.observing.dropped_events import recently_dropped
 from coordination.observing.guarantee_checks.replay import ReplayResult
 from coordination.observing.losses.reports import VERDICTS
@@ -106,7 +107,10 @@ def handle(options: Mapping[str, Any]) -> int:
         unproven |= bool(report["dropped_events"])
     if acknowledged:
         report["acknowledged"] = acknowledged
-    sys.stdout.write(json.dumps(report, indent=2) + "\n" if options["json"] else _text(report))
+    if options["json"]:
+        sys.stdout.write(json.dumps(report, indent=2) + "\n")
+    else:
+        write_lines(*_as_lines(report))
     if violated:
         return VIOLATED
     return UNPROVEN if unproven else 0
@@ -177,7 +181,7 @@ def _pages(gids: list[str] | None) -> Iterator[list[CompletedTransaction]]:
         after = page[-1].gid
 
 
-def _text(report: Mapping[str, Any]) -> str:
+def _as_lines(report: Mapping[str, Any]) -> list[str]:
     lines = [
         f"{finding['kind']}  {finding['gid']}  {finding['sentence']}"
         for finding in report["findings"]
@@ -208,4 +212,4 @@ def _text(report: Mapping[str, Any]) -> str:
     ]
     if "acknowledged" in report:
         lines.append(f"{report['acknowledged']} acknowledged findings are not listed")
-    return "\n".join(lines) + "\n"
+    return lines

@@ -1,6 +1,6 @@
 """Publishes committed messages. After any error, they stay saved for the sweeper.
 
-How a publish is recorded depends on what would become of a second copy: see `SecondCopy`.
+How a publish is recorded depends on what would become of a second copy: see `publish_plans`.
 """
 
 import logging
@@ -10,6 +10,8 @@ from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Final
 
+from coordination.celery_outbox.core import publish_plans
+from coordination.celery_outbox.core.publish_plans import PublishPlan, SentRecord, UnconfirmedRecord
 from coordination.celery_outbox.core.second_copies import SecondCopy
 from coordination.celery_outbox.core.states import LEASE_S
 from coordination.celery_outbox.outgoing import OutgoingTask, publish_events
@@ -83,7 +85,7 @@ class LeasedBatch:
                 if clock.monotonic() > self._last_start:
                     break
                 done += len(group)
-                if outage := self._publish_group(group, second_copy):
+                if outage := self._publish_group(group, self._plan(second_copy)):
                     self._postpone(self._tasks[done:], outage, RETRY_S)
                     return False
                 self._is_probe = False
@@ -107,36 +109,40 @@ class LeasedBatch:
             shared = second_copy
         yield shared, group
 
+    def _plan(self, second_copy: SecondCopy) -> PublishPlan:
+        return publish_plans.plan(
+            second_copy,
+            marks_redeliveries=celery_routes.marks_redeliveries(self._tasks[0].app),
+            is_probe=self._is_probe,
+            may_defer=self._may_defer,
+        )
+
     def _publish_group(
-        self, group: list[OutgoingTask], second_copy: SecondCopy
+        self, group: list[OutgoingTask], plan: PublishPlan
     ) -> CoordinationError | None:
         """Publish messages together, and record the result. Return the error of an outage."""
-        # On other brokers, a repeated copy would pass for a redelivery, so the sweeper repeats it.
-        is_marked = celery_routes.marks_redeliveries(group[0].app)
-        may_repeat = second_copy is SecondCopy.DROPPED and is_marked
         until = clock.monotonic() + PROBE_S if self._is_probe else math.inf
-        # Neither an outage nor a probe's short deadline may leave these messages unconfirmed.
-        if second_copy is SecondCopy.MAY_RUN or (self._is_probe and not may_repeat):
+        if plan.pings_first:
             try:
                 deadlines.run(self._broker.ping, until=until)
             except CoordinationError as error:
                 return self._leave(group, [error] * len(group))
             until = math.inf
-        if second_copy is SecondCopy.MAY_RUN and not (group := self._begin(group)):
+        if plan.marks_first and not (group := self._begin(group)):
             return None
         copies = [task.copy(row_in=self._rows.using) for task in group]
-        send = partial(self._broker.publish_all, may_repeat=may_repeat, extra_s=self._extra_s)
+        send = partial(self._broker.publish_all, may_repeat=plan.may_repeat, extra_s=self._extra_s)
         try:
             result = deadlines.run(partial(send, copies), until=until)
         except CoordinationError as error:
             result = BrokerReply([error] * len(group), copies=0)
         if sent := [task for task, error in zip(group, result.errors, strict=True) if not error]:
             hit("celery.published")
-            self._record_sent(sent, second_copy, copies=result.copies)
+            self._record_sent(sent, plan.if_confirmed, copies=result.copies)
             publish_events(sent)
         if len(sent) == len(group):
             return None
-        self._record_failures(group, result.errors, second_copy)
+        self._record_failures(group, result.errors, plan)
         return self._leave(group, result.errors)
 
     def _begin(self, group: list[OutgoingTask]) -> list[OutgoingTask]:
@@ -151,13 +157,11 @@ class LeasedBatch:
         hit("celery.publishing")
         return [task for task in group if task.id in own]
 
-    def _record_sent(
-        self, sent: list[OutgoingTask], second_copy: SecondCopy, *, copies: int
-    ) -> None:
-        if second_copy is SecondCopy.MAY_RUN or copies > 1:
+    def _record_sent(self, sent: list[OutgoingTask], record: SentRecord, *, copies: int) -> None:
+        if record is SentRecord.AT_ONCE or copies > 1:
             self._rows.mark_sent(sent, copies=max(copies, 1))
             return
-        may_defer = self._may_defer and second_copy is SecondCopy.DROPPED
+        may_defer = record is SentRecord.DEFERRED
         if not (may_defer and sent_marks.deferred.add(self._rows, [task.id for task in sent])):
             self._unmarked += sent
 
@@ -165,17 +169,16 @@ class LeasedBatch:
         self,
         group: list[OutgoingTask],
         errors: Sequence[CoordinationError | None],
-        second_copy: SecondCopy,
+        plan: PublishPlan,
     ) -> None:
         """Make each failed message's row say whether the message may have arrived."""
         failed = {task.id: error for task, error in zip(group, errors, strict=True) if error}
         unconfirmed = [id_ for id_, error in failed.items() if isinstance(error, OutcomeUnknown)]
-        if second_copy is SecondCopy.MAY_RUN:
-            if unsent := [id_ for id_ in failed if id_ not in unconfirmed]:
-                self._rows.cancel_publish(unsent)
-        elif unconfirmed and second_copy is SecondCopy.DROPPED:
+        if plan.marks_first and (unsent := [id_ for id_ in failed if id_ not in unconfirmed]):
+            self._rows.cancel_publish(unsent)
+        if unconfirmed and plan.if_unconfirmed is UnconfirmedRecord.COPY:
             self._rows.count_copy(unconfirmed)
-        elif unconfirmed:
+        elif unconfirmed and plan.if_unconfirmed is UnconfirmedRecord.DOUBT:
             self._rows.mark_unconfirmed(unconfirmed)
 
     def _leave(

@@ -2,6 +2,8 @@
 
 import logging
 from contextlib import suppress
+from enum import Enum, auto
+from typing import NamedTuple
 
 from django.db import connections
 
@@ -23,6 +25,24 @@ from coordination.runtime import clock
 logger = logging.getLogger(__name__)
 
 
+class _Row(Enum):
+    """What the sender knows of a message's row."""
+
+    SAVED = auto()
+    UNSAVED = auto()
+    UNKNOWN = auto()
+    """An insert got no reply."""
+
+
+class _Insert(NamedTuple):
+    """The result of a try to save a message."""
+
+    row: _Row
+    is_new: bool = False
+    error: Exception | None = None
+    """None if the row is saved."""
+
+
 def send(task: OutgoingTask) -> None:
     """Save a message and publish it. If it cannot be saved, only publish it, as Celery does."""
     using = conf.current().transactions.using
@@ -34,54 +54,63 @@ def send(task: OutgoingTask) -> None:
     rows, run = NewMessages(using), current_run.get()
     if run is not None and (successor_id := run.successor_id(task)):
         task.id = successor_id
-        _send_successor(rows, task)
+        outlast_outage(_Successor(rows, task).send, waiter=f"The Celery task {task.name}")
         return
-    may_have_row = False
-    try:
-        try:
-            _save_or_raise(rows, task)
-        except DATABASE_ERRORS as error:
-            may_have_row = not _has_left_no_row(error, using)
-            if not (may_have_row and _may_run_twice(task, using)):
-                raise
-            _save_or_raise(rows, task)  # which settles whether there is a row
-    except DATABASE_ERRORS as error:
-        logger.warning("The Celery task %s is sent without being saved: %s", task.name, error)
-        # If the row may exist, the worker must claim it, or the sweeper would repeat the task.
-        _publish_unsaved(task, row_in=using if may_have_row else None)
-    else:
+    insert = _save(rows, task, before=_Row.UNSAVED)
+    if insert.row is _Row.UNKNOWN and _may_run_twice(task, using):
+        insert = _save(rows, task, before=_Row.UNKNOWN)  # which settles whether there is a row
+    if insert.row is _Row.SAVED:
         publishing.publish_as_caller(using, [task], is_committed=True)
+        return
+    logger.warning("The Celery task %s is sent without being saved: %s", task.name, insert.error)
+    # If the row may exist, the worker must claim it, or the sweeper would repeat the task.
+    _publish_unsaved(task, row_in=using if insert.row is _Row.UNKNOWN else None)
 
 
-def _send_successor(rows: NewMessages, task: OutgoingTask) -> None:
-    """Send a message of a claimed run. Wait only while neither database nor broker can take it."""
-    may_have_row = False
-    is_unconfirmed = False
+class _Successor:
+    """A message of a claimed run. It waits only while neither database nor broker can take it."""
 
-    def attempt() -> None:
-        nonlocal may_have_row, is_unconfirmed
-        if is_unconfirmed:  # so the sweeper decides whether to send it again
+    def __init__(self, rows: NewMessages, task: OutgoingTask) -> None:
+        self._rows = rows
+        self._task = task
+        self._row = _Row.UNSAVED
+        self._is_unconfirmed = False
+
+    def send(self) -> None:
+        """Try to send the message. After the error of an outage, call this again."""
+        rows, task = self._rows, self._task
+        if self._is_unconfirmed:  # so the sweeper decides whether to send it again
             _save_or_raise(rows, task)
             SavedMessages(rows.using).mark_unconfirmed([task.id])
             return
-        try:
-            is_new = _save_or_raise(rows, task)
-        except DATABASE_ERRORS as error:
-            may_have_row |= not _has_left_no_row(error, rows.using)
-            # The sweeper could send the row before it learns of this publish.
-            if relay.current() is None or (may_have_row and _may_run_twice(task, rows.using)):
-                raise
-            try:
-                _publish_before_saving(rows, task)
-            except OutcomeUnknown:
-                known = publishing.cached_consumers(rows.using, task)
-                is_unconfirmed = task.second_copy(known) is not SecondCopy.DROPPED
-                raise
-        else:
+        insert = _save(rows, task, before=self._row)
+        self._row = insert.row
+        if insert.error is None:
             # An earlier run or try may have left the row unsent.
-            publishing.publish_as_caller(rows.using, [task], is_committed=is_new)
+            publishing.publish_as_caller(rows.using, [task], is_committed=insert.is_new)
+        elif self._may_publish_first():
+            self._publish_before_saving()
+        else:
+            raise insert.error
 
-    outlast_outage(attempt, waiter=f"The Celery task {task.name}")
+    def _may_publish_first(self) -> bool:
+        if relay.current() is None:
+            return False
+        # The sweeper could send the row before it learns of this publish.
+        return self._row is _Row.UNSAVED or not _may_run_twice(self._task, self._rows.using)
+
+    def _publish_before_saving(self) -> None:
+        rows, task = self._rows, self._task
+        try:
+            task.publish(row_in=rows.using)
+        except OutcomeUnknown:
+            known = publishing.cached_consumers(rows.using, task)
+            self._is_unconfirmed = task.second_copy(known) is not SecondCopy.DROPPED
+            raise
+        if task.queue:
+            with suppress(*DATABASE_ERRORS):  # a worker inserts a missing row
+                rows.save_soon(task)
+                SavedMessages(rows.using).mark_sent([task])
 
 
 def _may_run_twice(task: OutgoingTask, using: str) -> bool:
@@ -90,12 +119,13 @@ def _may_run_twice(task: OutgoingTask, using: str) -> bool:
     return task.second_copy(known) is SecondCopy.MAY_RUN
 
 
-def _publish_before_saving(rows: NewMessages, task: OutgoingTask) -> None:
-    task.publish(row_in=rows.using)
-    if task.queue:
-        with suppress(*DATABASE_ERRORS):  # a worker inserts a missing row
-            rows.save_soon(task)
-            SavedMessages(rows.using).mark_sent([task])
+def _save(rows: NewMessages, task: OutgoingTask, *, before: _Row) -> _Insert:
+    """Insert the row, given what earlier tries have left. Return a database's error."""
+    try:
+        return _Insert(_Row.SAVED, is_new=_save_or_raise(rows, task))
+    except DATABASE_ERRORS as error:
+        is_unsaved = before is _Row.UNSAVED and _has_left_no_row(error, rows.using)
+        return _Insert(_Row.UNSAVED if is_unsaved else _Row.UNKNOWN, error=error)
 
 
 def _save_or_raise(rows: NewMessages, task: OutgoingTask) -> bool:

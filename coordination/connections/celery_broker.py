@@ -13,11 +13,12 @@ from contextvars import ContextVar, copy_context
 from functools import cache, partial
 from typing import Any, Final, NamedTuple, cast
 
-from amqp.exceptions import ChannelError, MessageNacked
+from amqp.exceptions import MessageNacked
 from kombu import Connection, Producer, compression, serialization
 
 from coordination import runtime
-from coordination.connections import celery_addresses
+from coordination.connections import celery_addresses, celery_encoding, celery_refusals
+from coordination.connections.celery_refusals import FinalRefusal
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
 from coordination.runtime import clock, deadlines, isolated_run
 
@@ -31,7 +32,6 @@ BLOCKED_S = 60.0
 """How long a connection that RabbitMQ has blocked waits for the end of the alarm."""
 PIPELINE_MAX = 100
 """The most messages that go to Redis in one round trip."""
-_NO_ROUTE: Final = 312
 _SERVER: Final = "The Celery broker"
 _ALARM: Final = "RabbitMQ blocks publishers, because it is short of memory or disk space"
 
@@ -175,10 +175,17 @@ class BoundedCall:
 
 def _translate(error: Exception, server: str, *, may_have_arrived: bool) -> CoordinationError:
     reason = (str(error) or type(error).__name__).rstrip(".")
-    if may_have_arrived:
-        return OutcomeUnknown(f"{server} did not confirm: {reason}.", reason=reason)
-    kind = Unroutable if isinstance(error, Unroutable) else StoreUnavailable
-    return kind(f"{server}: {reason}.", reason=reason)
+    translated: CoordinationError
+    if isinstance(error, FinalRefusal):
+        translated = type(error)(f"{server}: {reason}.", reason=reason)
+        translated.error_name = error.error_name
+    elif may_have_arrived:
+        translated = OutcomeUnknown(f"{server} did not confirm: {reason}.", reason=reason)
+    else:
+        kind = Unroutable if isinstance(error, Unroutable) else StoreUnavailable
+        translated = kind(f"{server}: {reason}.", reason=reason)
+    translated.__cause__ = error
+    return translated
 
 
 class _Session:
@@ -190,6 +197,7 @@ class _Session:
         """Whether the broker has refused a message, so that all must be declared again."""
         self._producer: Any = None
         self._pipeline: Any = None
+        self._frame_bytes = celery_encoding.FRAME_BYTES
         self._kind = template.get_transport_cls().driver_type
         # A silent broker must leave time for the others in a list of failover URLs.
         connect_s = min(template.connect_timeout or TIMEOUT_S, TIMEOUT_S / (len(template.alt) or 1))
@@ -218,6 +226,7 @@ class _Session:
         if self._kind == "amqp":
             # Unlike the option `read_timeout`, this also works under gevent and within a frame.
             self.connection.connection.sock.settimeout(TIMEOUT_S)
+            self._frame_bytes = self.connection.connection.frame_max
         elif self._kind == "redis":
             # Only now, because this imports redis-py.
             from coordination.connections.celery_pipelines import PublishPipeline
@@ -237,7 +246,7 @@ class _Session:
     ) -> list[CoordinationError | None]:
         """Declare the messages' queues, publish the messages, and wait for the broker's confirm.
 
-        Return the error of each message, unless all have failed.
+        Return the error of each message. If all have failed, this may raise one instead.
         """
         if self._kind == "redis":
             return self._publish_to_redis(call, messages, pings)
@@ -250,18 +259,24 @@ class _Session:
             call.begin_write()
             self._send(message)
         except MessageNacked as error:
+            # Keep the connection: a full quorum queue accepts a new channel's first message.
+            nack = celery_refusals.of_nack(error, message.options)
+            return [_translate(nack, _SERVER, may_have_arrived=bool(writes))]
+        except Exception as error:
+            if (refusal := self._refusal(error, message)) is None:
+                raise
             call.writes = writes
-            key = message.options.get("routing_key")
-            raise Unroutable(f"the queue {key!r} rejected the message; it may be full") from error
-        except self.connection.channel_errors as error:
-            if self._kind != "amqp":
-                raise
-            call.writes = writes  # it is an error reply of the server
-            if not isinstance(error, ChannelError):
-                raise
-            is_unrouted = error.reply_code == _NO_ROUTE
-            raise (_no_route(message) if is_unrouted else Unroutable(str(error))) from error
+            raise refusal from None  # py-amqp's error may quote a header
         return [None]
+
+    def _refusal(self, error: Exception, message: BrokerMessage) -> Exception | None:
+        """Return the refusal behind a failed publish, or None unless the message is the cause."""
+        # Encoding each message once more beforehand would slow down those that succeed.
+        options = message.options
+        refusal = celery_refusals.of_encoding(options, self._kind, frame_bytes=self._frame_bytes)
+        if refusal is None and self._kind == "amqp":
+            return celery_refusals.of_amqp_error(error, options)
+        return refusal
 
     def _publish_to_redis(
         self, call: BoundedCall, messages: Sequence[BrokerMessage], pings: bool
@@ -272,24 +287,30 @@ class _Session:
         for number, message in enumerate(messages):
             try:
                 commands[number] = self._redis_commands(message)
-            except self.connection.connection_errors:
-                raise
-            except Exception as error:  # noqa: BLE001 - one bad message must not stop the others
-                refusals[number] = error
+            except Exception as error:  # One bad message must not stop the others.
+                refusal = self._refusal(error, message)
+                if refusal is None and isinstance(error, self.connection.connection_errors):
+                    raise
+                refusals[number] = refusal or celery_refusals.of_redis_error(error)
         flat = [command for of_message in commands.values() for command in of_message]
         replies = iter(self._pipeline.send(flat, pings=pings, before_write=call.begin_write))
         results: list[CoordinationError | None] = [None] * len(messages)
         for number, of_message in commands.items():
-            errors = [reply for _ in of_message if (reply := next(replies))]
-            if errors and len(errors) == len(of_message):
-                refusals[number] = errors[0]
-            elif errors:  # some of its queues have it
-                results[number] = _translate(errors[0], _SERVER, may_have_arrived=True)
+            answered = [(command[0], next(replies)) for command in of_message]
+            # The commands that renew a queue's expiry say nothing about the message.
+            deliveries = [reply for name, reply in answered if name != "PEXPIRE"]
+            errors = [reply for reply in deliveries if reply]
+            if errors and len(errors) == len(deliveries):
+                refusals[number] = celery_refusals.of_redis_error(errors[0])
+            elif errors:
+                partly = celery_refusals.of_some_queues(errors[0])
+                results[number] = _translate(partly, _SERVER, may_have_arrived=True)
         if len(refusals) == len(messages):
             call.writes = writes
-            raise refusals[0]
+            if not any(isinstance(each, FinalRefusal) for each in refusals.values()):
+                raise refusals[0]  # which a new connection may cure
         for number, refusal in refusals.items():
-            results[number] = _translate(refusal, _SERVER, may_have_arrived=False)
+            results[number] = _translate(refusal, _SERVER, may_have_arrived=bool(writes))
         self.is_stale = any(results)
         return results
 
@@ -299,7 +320,7 @@ class _Session:
         commands: list[Any] = self._pipeline.record(partial(self._send, message))
         # Redis has no mandatory flag, and kombu would drop the message.
         if message.options["mandatory"] and not commands:
-            raise _no_route(message)
+            raise celery_refusals.no_route(message.options)
         return commands
 
     def _declare(self, message: BrokerMessage) -> bool:
@@ -331,12 +352,6 @@ class _Session:
                 self.connection.collect()  # without the closing handshake
         with suppress(Exception):
             self.connection.release()
-
-
-def _no_route(message: BrokerMessage) -> Unroutable:
-    exchange, key = message.options.get("exchange"), message.options.get("routing_key")
-    name = getattr(exchange, "name", exchange)
-    return Unroutable(f"the exchange {name!r} has no queue for the routing key {key!r}")
 
 
 def _reusing_clients[T](create: Callable[..., T]) -> Callable[..., T]:
@@ -390,7 +405,8 @@ class Broker:
 
         Raises:
             StoreUnavailable: the broker is unreachable, or accepts no messages at all.
-            Unroutable: the queue rejected the message, or there is none for a `mandatory` one.
+            Unroutable: the message was refused, or no queue receives a `mandatory` one. Its
+                subclasses in `celery_refusals` say that it must not be sent again.
             OutcomeUnknown: the message was sent, but no confirm arrived in time.
         """
         # Encode here, because an error of the serializer is not an outage of the broker.
@@ -411,7 +427,7 @@ class Broker:
     def publish_all(
         self, messages: Sequence[BrokerMessage], *, may_repeat: bool, extra_s: float = 0.0
     ) -> BrokerReply:
-        """Publish up to `batch_max` messages in order. Raises as `publish` does if all fail.
+        """Publish up to `batch_max` messages in order. May raise as `publish` does if all fail.
 
         Args:
             messages: what to publish.
@@ -460,10 +476,8 @@ class Broker:
             reply = (work(session), None) if call.left_s else (None, TimeoutError("timed out"))
         except Exception as error:
             # A pooled connection may have died, or a queue that it declared may have been deleted.
-            # A full queue must not get a retry: RabbitMQ accepts a new channel's first message.
-            is_full = isinstance(error.__cause__, MessageNacked)
             is_safe = may_repeat or not call.writes
-            retry = pooled and is_safe and not session.is_blocked and not is_full
+            retry = pooled and is_safe and not session.is_blocked
             if not retry:
                 call.finish(None, error)
             self._close_idle()

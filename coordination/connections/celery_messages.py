@@ -1,7 +1,7 @@
 """Celery's messages as bytes and options, which can be stored now and published later."""
 
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -12,10 +12,11 @@ from kombu import Connection, Exchange, Queue, binding, compression, serializati
 from kombu.exceptions import DecodeError, EncodeError, OperationalError, SerializerNotInstalled
 from kombu.utils import json
 
-from coordination.connections import celery_json, celery_routes
+from coordination.connections import celery_encoding, celery_json, celery_routes
 from coordination.connections.celery_bindings import FIRST_DELAY_EXCHANGE
 from coordination.connections.celery_broker import broker_of
 from coordination.connections.celery_deliveries import QUEUE_HEADER
+from coordination.connections.celery_encoding import SENDERS_OPTIONS
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
 
@@ -24,9 +25,10 @@ FIRST_TRY_HEADER: Final = "concord_after_failure"
 EXPIRED_HEADER: Final = "concord_discarded"
 """Marks a message that is sent only to be revoked."""
 _LONG_AGO: Final = "2000-01-01T00:00:00+00:00"
-_SENDERS_OPTIONS: Final = ("retry", "retry_policy", "timeout", "confirm_timeout", "mandatory")
 _ROUTING_HEADERS: Final = ("x-delay", "CC", "BCC")
 """With these, RabbitMQ keeps a message outside any queue, or copies it to further queues."""
+
+type SizeCheck = Callable[[int], object]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,10 +43,17 @@ class EncodedMessage:
     """Only a message that was never stored has this."""
 
     @classmethod
-    def encode(cls, body: Any, options: Mapping[str, Any]) -> Self:
-        """Encode a message as kombu would. Raises its EncodeError."""
-        kept = {key: value for key, value in options.items() if key not in _SENDERS_OPTIONS}
+    def encode(
+        cls, body: Any, options: Mapping[str, Any], *, check_size: SizeCheck | None = None
+    ) -> Self:
+        """Encode a message as kombu would. Raises its EncodeError.
+
+        `check_size` gets the length of the serialized body, before anything copies that.
+        """
+        kept = {key: value for key, value in options.items() if key not in SENDERS_OPTIONS}
         kind, encoding, text = serialization.dumps(body, kept.pop("serializer", None))
+        if check_size is not None:
+            check_size(len(text))
         data = plain = _to_bytes(text, encoding)
         headers = dict(kept.get("headers") or ())
         if method := kept.pop("compression", None):
@@ -101,6 +110,12 @@ class EncodedMessage:
             return min(max(int(self.options.get("priority") or 0), 0), 255)
         except TypeError, ValueError:
             return 0
+
+    @property
+    def route(self) -> tuple[object, ...]:
+        """The exchange, the routing key and the names of what the message declares."""
+        names = (entity.name for entity in self.declared)
+        return self.options["exchange"], self.options.get("routing_key"), *names
 
     def eta_us(self, app: Any) -> int:
         """Return when the task may start, or 0."""
@@ -170,7 +185,10 @@ class RecordingProducer:
 
     serializer = None
 
-    def __init__(self) -> None:
+    def __init__(self, app: Any, check_size: SizeCheck = lambda _: None) -> None:
+        """`check_size` gets the bytes of the task's message, and may raise an error."""
+        self._app = app
+        self._check_size = check_size
         self.task: EncodedMessage | None = None
         self.event: EncodedMessage | None = None
 
@@ -183,11 +201,17 @@ class RecordingProducer:
         return nullcontext()
 
     def publish(self, body: Any, **options: Any) -> None:
-        """Keep the task's message, or the monitoring event that follows it."""
-        if "correlation_id" in options:
-            self.task = EncodedMessage.encode(body, options)
-        else:
+        """Keep the task's message, or the monitoring event that follows it.
+
+        Raises what kombu would raise for a task that the transport cannot encode.
+        """
+        if "correlation_id" not in options:
             self.event = EncodedMessage.encode(body, options)
+            return
+        head_bytes = celery_encoding.check(options, celery_routes.driver_type(self._app))
+        self.task = EncodedMessage.encode(
+            body, options, check_size=lambda body_bytes: self._check_size(head_bytes + body_bytes)
+        )
 
 
 @contextmanager

@@ -119,17 +119,36 @@ def drops_messages(app: Any, queue_name: str) -> bool:
     )
 
 
+def nack_leaves_no_copy(options: Mapping[str, Any]) -> bool:
+    """Return whether no queue has a message with these options after RabbitMQ's nack.
+
+    RabbitMQ nacks if any queue refuses, and the others keep their copies. Only the default exchange
+    can have no unknown binding. Only a queue's own arguments show that no policy has set
+    `reject-publish-dlx`, which dead-letters a copy of each try, and which quorum queues lack.
+    """
+    exchange, headers = options.get("exchange"), options.get("headers") or {}
+    if getattr(exchange, "name", exchange) or "CC" in headers or "BCC" in headers:
+        return False
+    for each in options.get("declare") or ():
+        if isinstance(each, Queue) and each.name == options.get("routing_key"):
+            arguments = _arguments(each)
+            is_quorum = arguments.get("x-queue-type") == "quorum"
+            return bool(is_quorum or arguments.get("x-overflow") == "reject-publish")
+    return False
+
+
 def is_rabbitmq(app: Any) -> bool:
     """Return whether the broker does the routing. For other brokers, kombu emulates it."""
-    return _driver_type(app) == "amqp"
+    return driver_type(app) == "amqp"
 
 
 def marks_redeliveries(app: Any) -> bool:
     """Return whether a worker can tell a message that the broker repeats from a second publish."""
-    return _driver_type(app) in ("amqp", "redis")
+    return driver_type(app) in ("amqp", "redis")
 
 
-def _driver_type(app: Any) -> str:
+def driver_type(app: Any) -> str:
+    """Return kombu's name for the kind of the app's broker, such as "amqp" or "redis"."""
     return str(app.producer_pool.connections.connection.get_transport_cls().driver_type)
 
 

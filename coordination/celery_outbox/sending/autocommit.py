@@ -1,8 +1,10 @@
 """Saves and publishes a message at once, outside any transaction."""
 
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto
+from functools import partial
 from typing import NamedTuple
 
 from django.db import connections
@@ -16,10 +18,11 @@ from coordination.celery_outbox.sending import publishing
 from coordination.celery_outbox.sending.new_rows import NewMessages
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.connections import celery_messages
+from coordination.connections.celery_refusals import FinalRefusal
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
 from coordination.connections.database_waits import outlast_outage
 from coordination.connections.django_db.database import in_transaction
-from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+from coordination.exceptions import OutcomeUnknown, StoreUnavailable, Unroutable
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -74,23 +77,22 @@ class _Successor:
         self._rows = rows
         self._task = task
         self._row = _Row.UNSAVED
-        self._is_unconfirmed = False
+        self._record: Callable[[], None] | None = None
+        """Records a publish that must not be repeated, once the row exists."""
 
     def send(self) -> None:
         """Try to send the message. After the error of an outage, call this again."""
         rows, task = self._rows, self._task
-        if self._is_unconfirmed:  # so the sweeper decides whether to send it again
+        if self._record is not None:
             _save_or_raise(rows, task)
-            SavedMessages(rows.using).mark_unconfirmed([task.id])
+            self._record()
             return
         insert = _save(rows, task, before=self._row)
         self._row = insert.row
         if insert.error is None:
             # An earlier run or try may have left the row unsent.
             publishing.publish_as_caller(rows.using, [task], is_committed=insert.is_new)
-        elif self._may_publish_first():
-            self._publish_before_saving()
-        else:
+        elif not (self._may_publish_first() and self._publish_before_saving()):
             raise insert.error
 
     def _may_publish_first(self) -> bool:
@@ -99,18 +101,25 @@ class _Successor:
         # The sweeper could send the row before it learns of this publish.
         return self._row is _Row.UNSAVED or not _may_run_twice(self._task, self._rows.using)
 
-    def _publish_before_saving(self) -> None:
+    def _publish_before_saving(self) -> bool:
+        """Publish the message. Return False if the broker refuses it, so that it needs its row."""
         rows, task = self._rows, self._task
         try:
             task.publish(row_in=rows.using)
         except OutcomeUnknown:
             known = publishing.cached_consumers(rows.using, task)
-            self._is_unconfirmed = task.second_copy(known) is not SecondCopy.DROPPED
+            if task.second_copy(known) is not SecondCopy.DROPPED:  # so the sweeper decides
+                self._record = partial(SavedMessages(rows.using).mark_unconfirmed, [task.id])
             raise
+        except Unroutable as refusal:
+            if isinstance(refusal, FinalRefusal):
+                self._record = partial(SavedMessages(rows.using).hold_refused, task.id, refusal)
+            return False
         if task.queue:
             with suppress(*DATABASE_ERRORS):  # a worker inserts a missing row
                 rows.save_soon(task)
                 SavedMessages(rows.using).mark_sent([task])
+        return True
 
 
 def _may_run_twice(task: OutgoingTask, using: str) -> bool:

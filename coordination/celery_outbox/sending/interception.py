@@ -73,7 +73,7 @@ def _send_task(app: Any, send_task: Callable[..., Any], name: str, *args: Any, *
     if testmode.active() and (using is None or is_mocked):
         return send_task(name, *args, **given)
 
-    producer = RecordingProducer()
+    producer = RecordingProducer(app)
     options |= {"producer": producer, "publisher": None, "connection": None, "retry": False}
     result = sending.without_subscribing(partial(send_task, name, **options), app=app)
     if producer.task is not None:  # a test may have replaced the method

@@ -1,14 +1,15 @@
-"""Publishes committed messages. After any error, they stay saved for the sweeper.
+"""Publishes committed messages. After an error, they stay saved for the sweeper, or are held.
 
 How a publish is recorded depends on what would become of a second copy: see `publish_plans`.
 """
 
 import logging
 import math
-from collections.abc import Iterator, Sequence
+from collections import deque
+from collections.abc import Sequence
 from contextlib import AbstractContextManager, suppress
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from coordination.celery_outbox.core import publish_plans
 from coordination.celery_outbox.core.publish_plans import PublishPlan, SentRecord, UnconfirmedRecord
@@ -19,8 +20,9 @@ from coordination.celery_outbox.sending import consumers, sent_marks
 from coordination.celery_outbox.sending.consumers import ByQueue
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_support import sending
-from coordination.connections import celery_addresses, celery_broker, celery_routes
+from coordination.connections import celery_addresses, celery_broker, celery_refusals, celery_routes
 from coordination.connections.celery_broker import BrokerReply
+from coordination.connections.celery_refusals import FinalRefusal
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.exceptions import CoordinationError, OutcomeUnknown, Unroutable
 from coordination.failpoints import hit
@@ -40,6 +42,11 @@ REFUSED_RETRY_S: Final = 5.0
 
 _paused_until = 0.0
 """0 unless the broker has failed the last caller."""
+
+
+class _Failure(NamedTuple):
+    task: OutgoingTask
+    error: CoordinationError
 
 
 class LeasedBatch:
@@ -68,9 +75,10 @@ class LeasedBatch:
             may_defer: whether these are first publishes, which may be recorded later.
         """
         self._rows = rows
-        self._tasks = tasks
+        self._waiting = deque(tasks)
+        self._app = tasks[0].app
         self._known = known
-        self._broker = celery_broker.broker_of(tasks[0].app)
+        self._broker = celery_broker.broker_of(self._app)
         self._last_start = leased_at + LEASE_S + extra_s - celery_broker.TIMEOUT_S - 1
         self._extra_s = extra_s
         self._is_probe = is_probe
@@ -79,40 +87,34 @@ class LeasedBatch:
 
     def publish(self) -> bool:
         """Publish the messages in order, while their lease lasts. Return False in an outage."""
-        done = 0
         try:
-            for second_copy, group in self._groups():
-                if clock.monotonic() > self._last_start:
-                    break
-                done += len(group)
+            while self._waiting and clock.monotonic() <= self._last_start:
+                second_copy, group = self._next_group()
                 if outage := self._publish_group(group, self._plan(second_copy)):
-                    self._postpone(self._tasks[done:], outage, RETRY_S)
+                    self._postpone(self._waiting, outage, RETRY_S)
                     return False
                 self._is_probe = False
         finally:
             self._rows.mark_sent(self._unmarked)
         return True
 
-    def _groups(self) -> Iterator[tuple[SecondCopy, list[OutgoingTask]]]:
-        """Yield the runs of messages that can share a round trip and a way of recording."""
-        group: list[OutgoingTask] = []
-        size = 0
-        shared = SecondCopy.MAY_RUN
-        for task in self._tasks:
-            second_copy = task.second_copy(self._known)
-            size += len(task.message.body)
-            is_full = self._is_probe or len(group) >= self._broker.batch_max or size > BATCH_BYTES
-            if group and (is_full or second_copy is not shared):
-                yield shared, group
-                group, size = [], len(task.message.body)
-            group.append(task)
-            shared = second_copy
-        yield shared, group
+    def _next_group(self) -> tuple[SecondCopy, list[OutgoingTask]]:
+        """Take the next messages that can share a round trip and a plan."""
+        group = [self._waiting.popleft()]
+        shared = group[0].second_copy(self._known)
+        size = len(group[0].message.body)
+        count_max = 1 if self._is_probe else self._broker.batch_max
+        while self._waiting and len(group) < count_max:
+            size += len(self._waiting[0].message.body)
+            if size > BATCH_BYTES or self._waiting[0].second_copy(self._known) is not shared:
+                break
+            group.append(self._waiting.popleft())
+        return shared, group
 
     def _plan(self, second_copy: SecondCopy) -> PublishPlan:
         return publish_plans.plan(
             second_copy,
-            marks_redeliveries=celery_routes.marks_redeliveries(self._tasks[0].app),
+            marks_redeliveries=celery_routes.marks_redeliveries(self._app),
             is_probe=self._is_probe,
             may_defer=self._may_defer,
         )
@@ -126,7 +128,7 @@ class LeasedBatch:
             try:
                 deadlines.run(self._broker.ping, until=until)
             except CoordinationError as error:
-                return self._leave(group, [error] * len(group))
+                return self._leave([_Failure(task, error) for task in group], all_failed=True)
             until = math.inf
         if plan.marks_first and not (group := self._begin(group)):
             return None
@@ -142,8 +144,11 @@ class LeasedBatch:
             publish_events(sent)
         if len(sent) == len(group):
             return None
-        self._record_failures(group, result.errors, plan)
-        return self._leave(group, result.errors)
+        results = zip(group, result.errors, strict=True)
+        failures = [_Failure(task, error) for task, error in results if error]
+        failures = self._hold_refused(failures)
+        self._record_failures(failures, plan)
+        return self._leave(failures, all_failed=not sent)
 
     def _begin(self, group: list[OutgoingTask]) -> list[OutgoingTask]:
         """Record that these messages may arrive. Return those that no other sender has begun."""
@@ -165,14 +170,20 @@ class LeasedBatch:
         if not (may_defer and sent_marks.deferred.add(self._rows, [task.id for task in sent])):
             self._unmarked += sent
 
-    def _record_failures(
-        self,
-        group: list[OutgoingTask],
-        errors: Sequence[CoordinationError | None],
-        plan: PublishPlan,
-    ) -> None:
+    def _hold_refused(self, failures: Sequence[_Failure]) -> list[_Failure]:
+        """Hold the messages that must not be published again, and return the other failures."""
+        others = []
+        for task, error in failures:
+            if isinstance(error, FinalRefusal):
+                self._rows.hold_refused(task.id, error)
+                logger.warning("The Celery task %s is held for an operator: %s", task.name, error)
+            else:
+                others.append(_Failure(task, error))
+        return others
+
+    def _record_failures(self, failures: Sequence[_Failure], plan: PublishPlan) -> None:
         """Make each failed message's row say whether the message may have arrived."""
-        failed = {task.id: error for task, error in zip(group, errors, strict=True) if error}
+        failed = {task.id: error for task, error in failures}
         unconfirmed = [id_ for id_, error in failed.items() if isinstance(error, OutcomeUnknown)]
         if plan.marks_first and (unsent := [id_ for id_ in failed if id_ not in unconfirmed]):
             self._rows.cancel_publish(unsent)
@@ -181,21 +192,38 @@ class LeasedBatch:
         elif unconfirmed and plan.if_unconfirmed is UnconfirmedRecord.DOUBT:
             self._rows.mark_unconfirmed(unconfirmed)
 
-    def _leave(
-        self, group: list[OutgoingTask], errors: Sequence[CoordinationError | None]
-    ) -> CoordinationError | None:
-        """Leave the failed messages to the sweeper. Return the error of an outage, if it is one."""
-        failed = [(task, error) for task, error in zip(group, errors, strict=True) if error]
-        first, error = failed[0]
-        logger.warning("The Celery task %s stays in the outbox: %s", first.name, error)
-        is_outage = len(failed) == len(group) and not isinstance(error, Unroutable)
-        # The first waits longer than the others, in case that message itself is the cause.
-        refused = [first] if is_outage else [task for task, _ in failed]
-        self._postpone(refused, error, REFUSED_RETRY_S + self._extra_s)
-        if not is_outage:
+    def _leave(self, failures: Sequence[_Failure], *, all_failed: bool) -> CoordinationError | None:
+        """Leave failed messages to the sweeper. Return the error of an outage, if it is one.
+
+        `all_failed` says that no message of the same round trip was confirmed.
+        """
+        if not failures:
             return None
-        self._postpone(group[1:], error, RETRY_S)
-        return error
+        first, error = failures[0]
+        logger.warning("The Celery task %s stays in the outbox: %s", first.name, error)
+        tasks = [task for task, _ in failures]
+        if all_failed and celery_refusals.is_outage(error):
+            # The first waits longer than the others, in case that message itself is the cause.
+            self._postpone([first], error, REFUSED_RETRY_S + self._extra_s)
+            self._postpone(tasks[1:], error, RETRY_S)
+            return error
+        if isinstance(error, Unroutable):
+            tasks += self._take_same_route(first)
+        self._postpone(tasks, error, REFUSED_RETRY_S + self._extra_s)
+        return None
+
+    def _take_same_route(self, refused: OutgoingTask) -> list[OutgoingTask]:
+        """Take the waiting messages that would be refused too, so that they cost others no time."""
+        route, size = refused.message.route, len(refused.message.body)
+        same, others = [], deque[OutgoingTask]()
+        for task in self._waiting:
+            # A smaller message may still fit into a queue with a limit in bytes.
+            if task.message.route == route and len(task.message.body) >= size:
+                same.append(task)
+            else:
+                others.append(task)
+        self._waiting = others
+        return same
 
     def _postpone(self, tasks: Sequence[OutgoingTask], error: Exception, delay_s: float) -> None:
         if tasks:

@@ -16,6 +16,8 @@ from coordination.celery_outbox.core.states import COPY_DAYS, ENDED, CeleryState
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END
+from coordination.connections.celery_refusals import FinalRefusal, PartlyRefused
+from coordination.exceptions import OutcomeUnknown
 
 _DUE: Final = f"""
 SELECT id, COALESCE(length(payload), 0) FROM {INDEXED_TABLE}
@@ -35,8 +37,10 @@ _TAKE_DUE: Final = row_sql.update(
     f"owner = %(owner)s, due_us = {LEASE_END} + %(extra_us)s, broker = %(broker)s",
     where=_IS_FREE,
 )
-_TAKEN_COLUMNS: Final = """
-id, task, queue, {now} - created_us, is_suspect, substr(payload, 1, %(bytes)s)"""
+_TAKEN_COLUMNS: Final = f"""
+id, task, queue, {{now}} - created_us, is_suspect,
+CASE WHEN error = '{OutcomeUnknown.__name__}' THEN sends ELSE 0 END,
+substr(payload, 1, %(bytes)s)"""
 _READ_PAYLOAD: Final = f"""
 SELECT substr(payload, %(start)s, %(bytes)s) FROM {INDEXED_TABLE} WHERE id = %(id)s"""
 _POSTPONE: Final = row_sql.update(
@@ -62,6 +66,17 @@ _HOLD: Final = row_sql.update(
     MessageEvent.HOLD_UNCONFIRMED,
     f"reason = '{SweepReason.UNCONFIRMED}', sends = sends + 1, sent_us = {{now}}, owner = ''",
     where=_IS_OWN,
+)
+_HOLD_REFUSED: Final = row_sql.update(
+    MessageEvent.HOLD_REFUSED,
+    f"reason = '{SweepReason.REFUSED}', error = %(error)s, owner = ''",
+    where="id {among}",
+)
+_HOLD_PARTLY_REFUSED: Final = row_sql.update(
+    MessageEvent.HOLD_REFUSED,
+    f"""reason = '{SweepReason.PARTLY_REFUSED}', error = %(error)s, owner = '',
+    sends = sends + 1, sent_us = {{now}}""",
+    where="id {among}",
 )
 
 
@@ -99,6 +114,8 @@ class TakenRow(NamedTuple):
     queue: str
     age_us: int
     is_unconfirmed: bool
+    lost_replies: int
+    """How often it was published, if the last try got no reply."""
     payload: bytes | None
     """Its first bytes, if it is large."""
 
@@ -133,7 +150,11 @@ class SavedMessages:
     def take_due(
         self, ids: Sequence[str], *, broker: str, extra_s: float, bytes_max: int
     ) -> list[TakenRow]:
-        """Like `take`, also for unconfirmed rows, and for `extra_s` longer. Oldest first."""
+        """Like `take`, also for unconfirmed rows, and for `extra_s` longer.
+
+        The oldest comes first. But a message whose publish got no reply goes behind the others, in
+        case that message itself breaks the connection.
+        """
         self._owner = secrets.token_hex(16)
         rows = self._sql.change_and_read(
             _TAKE_DUE,
@@ -145,7 +166,9 @@ class SavedMessages:
             extra_us=round(extra_s * 1_000_000),
             bytes=bytes_max,
         )
-        return sorted((TakenRow(*row) for row in rows), key=lambda row: -row.age_us)
+        return sorted(
+            (TakenRow(*row) for row in rows), key=lambda row: (row.lost_replies, -row.age_us)
+        )
 
     def whole_payload(self, row_id: str, head: bytes | None, size: int, bytes_max: int) -> bytes:
         """Read what follows the first `bytes_max`, in parts that each meet the deadline.
@@ -181,6 +204,11 @@ class SavedMessages:
     def hold(self, ids: Sequence[str]) -> None:
         """Leave unconfirmed rows from the last `take_due` to an operator."""
         self._sql.change(_HOLD, among=ids, owner=self._owner)
+
+    def hold_refused(self, row_id: str, refusal: FinalRefusal) -> None:
+        """Leave a row to an operator, because its message must not be published again."""
+        sql = _HOLD_PARTLY_REFUSED if isinstance(refusal, PartlyRefused) else _HOLD_REFUSED
+        self._sql.change(sql, among=[row_id], error=refusal.error_name)
 
     def mark_sent(self, tasks: Sequence[OutgoingTask], *, copies: int = 1) -> None:
         """Record that the broker has confirmed these messages.

@@ -17,6 +17,7 @@ from coordination.celery_outbox.sweeper.repository import DueMessages
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.celery_outbox.worker import repository
 from coordination.celery_outbox.worker.repository import ClaimedMessages, ClaimRequest
+from coordination.connections.celery_refusals import MessageRefused, PartlyRefused
 from tests.support.celery_rows import store_messages
 from tests.support.waiting import until
 
@@ -60,6 +61,10 @@ def hold_unconfirmed(row):
     saved = SavedMessages("default")
     saved.take_due([row.id], broker="", extra_s=0, bytes_max=1)
     saved.hold([row.id])
+
+
+def hold_refused(kind):
+    return lambda row: SavedMessages("default").hold_refused(row.id, kind())
 
 
 def judge(fate):
@@ -222,6 +227,8 @@ STATEMENTS = {
     "resend": ("RESEND", judge("RESEND"), {}, {"sent": "saved"}),
     "hold": ("HOLD", judge("HOLD"), {}, {"sent": "held"}),
     "hold unconfirmed": ("HOLD_UNCONFIRMED", hold_unconfirmed, {}, {"saved": "held"}),
+    "hold refused": ("HOLD_REFUSED", hold_refused(MessageRefused), {}, {"saved": "held"}),
+    "hold partly refused": ("HOLD_REFUSED", hold_refused(PartlyRefused), {}, {"saved": "held"}),
     "give up": ("GIVE_UP", judge("GIVE_UP"), {}, {"sent": "lost"}),
     "expire": ("EXPIRE", judge("EXPIRE"), {}, {"sent": "expired"}),
     "hand over": ("HAND_OVER", judge("HAND_OVER"), {}, {"sent": "handed_over"}),

@@ -31,7 +31,7 @@ def create_app(url, *queues):
 
 
 def message_of(app, **options):
-    producer = RecordingProducer()
+    producer = RecordingProducer(app)
     app.send_task("task", producer=producer, **options)
     return producer.task
 

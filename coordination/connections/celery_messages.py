@@ -223,6 +223,11 @@ def raising_celerys_error() -> Iterator[None]:
         raise OperationalError(str(error)) from error
 
 
+def encode_error(text: str) -> Exception:
+    """Return the error that callers of `delay()` expect for arguments that cannot be sent."""
+    return EncodeError(text)
+
+
 def has_same_broker(app: Any, other: Any) -> bool:
     """Return whether two apps publish to the same queues."""
     names = ("broker_write_url", "broker_transport", "broker_transport_options")

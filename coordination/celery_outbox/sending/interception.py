@@ -5,6 +5,7 @@ Celery still builds and routes the message, and sends its signals, in the caller
 
 import asyncio
 import inspect
+import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
@@ -35,6 +36,8 @@ from coordination.connections.django_db import atomic_blocks, stray_writes, test
 from coordination.connections.django_db.async_connection_thread import outside_event_loop
 from coordination.connections.django_db.stray_writes import WriteWatch
 from coordination.runtime import testmode
+
+logger = logging.getLogger(__name__)
 
 _POSITIONAL: Final = tuple(inspect.signature(Celery.send_task).parameters)[2:]
 _WAITS: Final = ("wait_for_pending", "iter_native")
@@ -73,7 +76,7 @@ def _send_task(app: Any, send_task: Callable[..., Any], name: str, *args: Any, *
     if testmode.active() and (using is None or is_mocked):
         return send_task(name, *args, **given)
 
-    producer = RecordingProducer(app)
+    producer = RecordingProducer(app, partial(_check_size, app, name, options))
     options |= {"producer": producer, "publisher": None, "connection": None, "retry": False}
     result = sending.without_subscribing(partial(send_task, name, **options), app=app)
     if producer.task is not None:  # a test may have replaced the method
@@ -87,6 +90,23 @@ def _send_task(app: Any, send_task: Callable[..., Any], name: str, *args: Any, *
             task.is_from_receiver = cancellations.is_in_receiver()
         _hand_over(task, using)
     return result
+
+
+def _check_size(app: Any, name: str, options: Mapping[str, Any], size: int) -> None:
+    """Refuse a message above the limit, unless it continues work that a worker has done."""
+    if size <= (limit := conf.current().celery_message_bytes_max):
+        return
+    problem = (
+        f"The message of the Celery task {name} has {size:,} bytes, and "
+        f"COORDINATION['CELERY_MESSAGE_BYTES_MAX'] allows {limit:,}. Store the data elsewhere and "
+        "pass its key, or raise that setting."
+    )
+    # Celery gives one of these ids to each retry, replacement, callback and step of a canvas. It
+    # would only log the error of some, and fail a task that has done its work for the others.
+    is_continuation = options.get("task_id") or options.get("parent_id")
+    if not (is_continuation and app.current_worker_task):
+        raise celery_messages.encode_error(problem)
+    logger.warning("%s It is sent nevertheless, because it continues a running task.", problem)
 
 
 def _note_lock(task: CalledTask, options: Mapping[str, Any]) -> None:

@@ -41,6 +41,10 @@ ENVELOPE_TTL_S = 14_400
 """Outlasts redeliveries by a Redis broker, each of which takes an hour by default."""
 _ENVELOPE_TTL_S_MIN = 3_600
 RETENTION_S = HISTORY_S = CELERY_FAILED_TTL_S = 7 * 86_400
+CELERY_MESSAGE_BYTES_MAX = 32 * 1024 * 1024
+"""Twice the most that RabbitMQ 4 accepts by default."""
+_CELERY_MESSAGE_BYTES_MIN = 4_096
+"""Celery's own headers take about a quarter of this."""
 _ROOT = "COORDINATION"
 KEYS = (
     *("NODE", "STORES", "ROUTES", "DEFAULT", "TRANSACTIONS", "PARTICIPANTS", "LOCKS", "QUEUES"),
@@ -48,7 +52,7 @@ KEYS = (
     *("HTTP_PARTICIPANTS", "HTTP_CALLERS", "HISTORY", "METRICS_TOKEN", "ALERTS"),
     *("SIGNING", "ENCRYPTION", "REDACT", "READ_ONLY", "AUDIT_KEYS", "TRUSTED_PROXIES"),
     *("DURABLE_DATABASES", "ATOMIC_DATABASES", "NEVER_PREPARE", "UNSAFE_SEQUENTIAL_COMMIT"),
-    *("CREATE_GROUPS", "CELERY_OUTBOX", "CELERY_FAILED_TTL"),
+    *("CREATE_GROUPS", "CELERY_OUTBOX", "CELERY_FAILED_TTL", "CELERY_MESSAGE_BYTES_MAX"),
 )
 SECTION_KEYS: Mapping[str, tuple[str, ...]] = {
     "TRANSACTIONS": (
@@ -114,6 +118,13 @@ def parse_settings(
         celery_outbox=_celery_outbox(top),
         celery_failed_ttl_ms=duration(
             top, "CELERY_FAILED_TTL", CELERY_FAILED_TTL_S, _ROOT, zero=True
+        ),
+        celery_message_bytes_max=count(
+            top,
+            "CELERY_MESSAGE_BYTES_MAX",
+            CELERY_MESSAGE_BYTES_MAX,
+            _ROOT,
+            minimum=_CELERY_MESSAGE_BYTES_MIN,
         ),
         never_prepare=_database_list(top, "NEVER_PREPARE", databases),
         unsafe_sequential_commit=validators.flag(

@@ -263,6 +263,8 @@ class Settings:
     """The patterns of the Celery tasks that are saved before they are sent. `!` excludes."""
     celery_failed_ttl_ms: int
     """How long a failed Celery task keeps its arguments and its error. With 0, it keeps neither."""
+    celery_message_bytes_max: int
+    """The size limit for a message of the Celery outbox, before any compression."""
     never_prepare: tuple[str, ...]
     """The aliases in DATABASES that a block treats as unable to prepare a transaction."""
     unsafe_sequential_commit: bool

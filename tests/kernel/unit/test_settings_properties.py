@@ -45,6 +45,7 @@ VALID = {
     "CREATE_GROUPS": False,
     "CELERY_OUTBOX": ["shop.*", "!shop.tasks.alert"],
     "CELERY_FAILED_TTL": 3600,
+    "CELERY_MESSAGE_BYTES_MAX": 1_000_000,
     "METRICS_TOKEN": SECRET,
     "ALERTS": {
         "WEBHOOK": {"URL": "https://e/", "SECRET": f"whsec_{SECRET}"},

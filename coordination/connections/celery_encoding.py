@@ -7,7 +7,7 @@ from typing import Any, Final
 from amqp import Message
 from amqp import serialization as amqp_serialization
 from kombu import Queue
-from kombu.entity import maybe_delivery_mode  # type: ignore[attr-defined]
+from kombu.entity import maybe_delivery_mode
 from kombu.exceptions import EncodeError
 from kombu.utils import json
 
@@ -91,7 +91,7 @@ def _amqp_size(name: str, code: str, value: Any) -> int:
 
 
 def _to_amqp(code: str, value: Any) -> Any:
-    return amqp_serialization.dumps(code, [value])
+    return amqp_serialization.dumps(code, (value,))
 
 
 def _note(option: str, value: Any, encode: Callable[[Any], object], rule: str) -> str:

@@ -255,6 +255,19 @@ def test_full_queue_costs_one_try_and_gets_its_messages_once_it_has_room(rabbit,
     assert rabbit.length(".full") == 3
 
 
+@pytest.mark.slow
+def test_full_quorum_queue_keeps_its_messages_waiting(rabbit):
+    rabbit.declare("", FULL | {"x-max-length": 1, "x-queue-type": "quorum"})
+    names = numbered(20)
+    for name in names:
+        rabbit.send(name)
+
+    waiting = named(state="saved", error="Unroutable")
+    assert waiting
+    assert sorted(waiting + named(state="sent")) == names
+    assert rabbit.length() == len(names) - len(waiting)
+
+
 def test_message_that_is_too_large_for_its_queue_holds_up_no_smaller_one(rabbit):
     rabbit.declare("", {"x-max-length-bytes": 1000, "x-overflow": "reject-publish"})
     with transaction.atomic():
@@ -294,6 +307,19 @@ def test_message_that_one_of_its_redis_queues_refuses_is_not_repeated(fragile_ou
     outbox.sweep_twice()
 
     assert outbox.shop.waiting() == named(state="held", reason="partly_refused") == ["receipt"]
+
+
+def test_full_redis_that_still_renews_an_expiry_is_an_outage(fragile_outbox, own_redis):
+    outbox = fragile_outbox
+    outbox.shop.app.amqp.queues.add(Queue(outbox.shop.queue, expires=600))
+    outbox.send("declares the queue")
+    with own_redis.client() as client:
+        client.config_set("maxmemory", 1)
+        outbox.send("refused")
+        client.config_set("maxmemory", 0)
+    outbox.sweep(LEASE_US)
+
+    assert outbox.shop.waiting() == ["declares the queue", "refused"]
 
 
 def test_message_whose_publishes_get_no_reply_goes_behind_the_others(outbox, shop):

@@ -28,7 +28,7 @@ from coordination.runtime import clock
 logger = logging.getLogger(__name__)
 
 
-class _Row(Enum):
+class _RowStatus(Enum):
     """What the sender knows of a message's row."""
 
     SAVED = auto()
@@ -40,7 +40,7 @@ class _Row(Enum):
 class _Insert(NamedTuple):
     """The result of a try to save a message."""
 
-    row: _Row
+    row: _RowStatus
     is_new: bool = False
     error: Exception | None = None
     """None if the row is saved."""
@@ -59,15 +59,17 @@ def send(task: OutgoingTask) -> None:
         task.id = successor_id
         outlast_outage(_Successor(rows, task).send, waiter=f"The Celery task {task.name}")
         return
-    insert = _save(rows, task, before=_Row.UNSAVED)
-    if insert.row is _Row.UNKNOWN and _may_run_twice(task, using):
-        insert = _save(rows, task, before=_Row.UNKNOWN)  # which settles whether there is a row
-    if insert.row is _Row.SAVED:
+    insert = _save(rows, task, before=_RowStatus.UNSAVED)
+    if insert.row is _RowStatus.UNKNOWN and _may_run_twice(task, using):
+        insert = _save(
+            rows, task, before=_RowStatus.UNKNOWN
+        )  # which settles whether there is a row
+    if insert.row is _RowStatus.SAVED:
         publishing.publish_as_caller(using, [task], is_committed=True)
         return
     logger.warning("The Celery task %s is sent without being saved: %s", task.name, insert.error)
     # If the row may exist, the worker must claim it, or the sweeper would repeat the task.
-    _publish_unsaved(task, row_in=using if insert.row is _Row.UNKNOWN else None)
+    _publish_unsaved(task, row_in=using if insert.row is _RowStatus.UNKNOWN else None)
 
 
 class _Successor:
@@ -76,7 +78,7 @@ class _Successor:
     def __init__(self, rows: NewMessages, task: OutgoingTask) -> None:
         self._rows = rows
         self._task = task
-        self._row = _Row.UNSAVED
+        self._row = _RowStatus.UNSAVED
         self._record: Callable[[], None] | None = None
         """Records a publish that must not be repeated, once the row exists."""
 
@@ -99,7 +101,7 @@ class _Successor:
         if relay.current() is None:
             return False
         # The sweeper could send the row before it learns of this publish.
-        return self._row is _Row.UNSAVED or not _may_run_twice(self._task, self._rows.using)
+        return self._row is _RowStatus.UNSAVED or not _may_run_twice(self._task, self._rows.using)
 
     def _publish_before_saving(self) -> bool:
         """Publish the message. Return False if the broker refuses it, so that it needs its row."""
@@ -128,13 +130,13 @@ def _may_run_twice(task: OutgoingTask, using: str) -> bool:
     return task.second_copy(known) is SecondCopy.MAY_RUN
 
 
-def _save(rows: NewMessages, task: OutgoingTask, *, before: _Row) -> _Insert:
+def _save(rows: NewMessages, task: OutgoingTask, *, before: _RowStatus) -> _Insert:
     """Insert the row, given what earlier tries have left. Return a database's error."""
     try:
-        return _Insert(_Row.SAVED, is_new=_save_or_raise(rows, task))
+        return _Insert(_RowStatus.SAVED, is_new=_save_or_raise(rows, task))
     except DATABASE_ERRORS as error:
-        is_unsaved = before is _Row.UNSAVED and _has_left_no_row(error, rows.using)
-        return _Insert(_Row.UNSAVED if is_unsaved else _Row.UNKNOWN, error=error)
+        is_unsaved = before is _RowStatus.UNSAVED and _has_left_no_row(error, rows.using)
+        return _Insert(_RowStatus.UNSAVED if is_unsaved else _RowStatus.UNKNOWN, error=error)
 
 
 def _save_or_raise(rows: NewMessages, task: OutgoingTask) -> bool:

@@ -44,7 +44,7 @@ _paused_until = 0.0
 """0 unless the broker has failed the last caller."""
 
 
-class _Failure(NamedTuple):
+class _FailedPublish(NamedTuple):
     task: OutgoingTask
     error: CoordinationError
 
@@ -128,7 +128,7 @@ class LeasedBatch:
             try:
                 deadlines.run(self._broker.ping, until=until)
             except CoordinationError as error:
-                return self._leave([_Failure(task, error) for task in group], all_failed=True)
+                return self._leave([_FailedPublish(task, error) for task in group], all_failed=True)
             until = math.inf
         if plan.marks_first and not (group := self._begin(group)):
             return None
@@ -145,7 +145,7 @@ class LeasedBatch:
         if len(sent) == len(group):
             return None
         results = zip(group, result.errors, strict=True)
-        failures = [_Failure(task, error) for task, error in results if error]
+        failures = [_FailedPublish(task, error) for task, error in results if error]
         failures = self._hold_refused(failures)
         self._record_failures(failures, plan)
         return self._leave(failures, all_failed=not sent)
@@ -170,7 +170,7 @@ class LeasedBatch:
         if not (may_defer and sent_marks.deferred.add(self._rows, [task.id for task in sent])):
             self._unmarked += sent
 
-    def _hold_refused(self, failures: Sequence[_Failure]) -> list[_Failure]:
+    def _hold_refused(self, failures: Sequence[_FailedPublish]) -> list[_FailedPublish]:
         """Hold the messages that must not be published again, and return the other failures."""
         others = []
         for task, error in failures:
@@ -178,10 +178,10 @@ class LeasedBatch:
                 self._rows.hold_refused(task.id, error)
                 logger.warning("The Celery task %s is held for an operator: %s", task.name, error)
             else:
-                others.append(_Failure(task, error))
+                others.append(_FailedPublish(task, error))
         return others
 
-    def _record_failures(self, failures: Sequence[_Failure], plan: PublishPlan) -> None:
+    def _record_failures(self, failures: Sequence[_FailedPublish], plan: PublishPlan) -> None:
         """Make each failed message's row say whether the message may have arrived."""
         failed = {task.id: error for task, error in failures}
         unconfirmed = [id_ for id_, error in failed.items() if isinstance(error, OutcomeUnknown)]
@@ -192,7 +192,9 @@ class LeasedBatch:
         elif unconfirmed and plan.if_unconfirmed is UnconfirmedRecord.DOUBT:
             self._rows.mark_unconfirmed(unconfirmed)
 
-    def _leave(self, failures: Sequence[_Failure], *, all_failed: bool) -> CoordinationError | None:
+    def _leave(
+        self, failures: Sequence[_FailedPublish], *, all_failed: bool
+    ) -> CoordinationError | None:
         """Leave failed messages to the sweeper. Return the error of an outage, if it is one.
 
         `all_failed` says that no message of the same round trip was confirmed.

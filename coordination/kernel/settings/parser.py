@@ -119,13 +119,7 @@ def parse_settings(
         celery_failed_ttl_ms=duration(
             top, "CELERY_FAILED_TTL", CELERY_FAILED_TTL_S, _ROOT, zero=True
         ),
-        celery_message_bytes_max=count(
-            top,
-            "CELERY_MESSAGE_BYTES_MAX",
-            CELERY_MESSAGE_BYTES_MAX,
-            _ROOT,
-            minimum=_CELERY_MESSAGE_BYTES_MIN,
-        ),
+        celery_message_bytes_max=_celery_message_bytes_max(top),
         never_prepare=_database_list(top, "NEVER_PREPARE", databases),
         unsafe_sequential_commit=validators.flag(
             top, "UNSAFE_SEQUENTIAL_COMMIT", default=False, where=_ROOT
@@ -175,6 +169,11 @@ def _check_node(settings: Settings) -> None:
     user = next((key for key, is_on in users.items() if is_on), None)
     if user is not None and "NODE" not in settings.given:
         raise MissingSetting(missing_node(f"{_ROOT}[{user!r}]"))
+
+
+def _celery_message_bytes_max(top: Mapping[str, object]) -> int:
+    key = "CELERY_MESSAGE_BYTES_MAX"
+    return count(top, key, CELERY_MESSAGE_BYTES_MAX, _ROOT, minimum=_CELERY_MESSAGE_BYTES_MIN)
 
 
 def _celery_outbox(top: Mapping[str, object]) -> tuple[str, ...]:

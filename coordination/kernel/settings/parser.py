@@ -41,6 +41,10 @@ ENVELOPE_TTL_S = 14_400
 """Outlasts redeliveries by a Redis broker, each of which takes an hour by default."""
 _ENVELOPE_TTL_S_MIN = 3_600
 RETENTION_S = HISTORY_S = CELERY_FAILED_TTL_S = 7 * 86_400
+CELERY_MESSAGE_BYTES_MAX = 32 * 1024 * 1024
+"""Twice the most that RabbitMQ 4 accepts by default."""
+_CELERY_MESSAGE_BYTES_MIN = 4_096
+"""Celery's own headers take about a quarter of this."""
 _ROOT = "COORDINATION"
 KEYS = (
     *("NODE", "STORES", "ROUTES", "DEFAULT", "TRANSACTIONS", "PARTICIPANTS", "LOCKS", "QUEUES"),
@@ -48,7 +52,7 @@ KEYS = (
     *("HTTP_PARTICIPANTS", "HTTP_CALLERS", "HISTORY", "METRICS_TOKEN", "ALERTS"),
     *("SIGNING", "ENCRYPTION", "REDACT", "READ_ONLY", "AUDIT_KEYS", "TRUSTED_PROXIES"),
     *("DURABLE_DATABASES", "ATOMIC_DATABASES", "NEVER_PREPARE", "UNSAFE_SEQUENTIAL_COMMIT"),
-    *("CREATE_GROUPS", "CELERY_OUTBOX", "CELERY_FAILED_TTL"),
+    *("CREATE_GROUPS", "CELERY_OUTBOX", "CELERY_FAILED_TTL", "CELERY_MESSAGE_BYTES_MAX"),
 )
 SECTION_KEYS: Mapping[str, tuple[str, ...]] = {
     "TRANSACTIONS": (
@@ -115,6 +119,7 @@ def parse_settings(
         celery_failed_ttl_ms=duration(
             top, "CELERY_FAILED_TTL", CELERY_FAILED_TTL_S, _ROOT, zero=True
         ),
+        celery_message_bytes_max=_celery_message_bytes_max(top),
         never_prepare=_database_list(top, "NEVER_PREPARE", databases),
         unsafe_sequential_commit=validators.flag(
             top, "UNSAFE_SEQUENTIAL_COMMIT", default=False, where=_ROOT
@@ -164,6 +169,11 @@ def _check_node(settings: Settings) -> None:
     user = next((key for key, is_on in users.items() if is_on), None)
     if user is not None and "NODE" not in settings.given:
         raise MissingSetting(missing_node(f"{_ROOT}[{user!r}]"))
+
+
+def _celery_message_bytes_max(top: Mapping[str, object]) -> int:
+    key = "CELERY_MESSAGE_BYTES_MAX"
+    return count(top, key, CELERY_MESSAGE_BYTES_MAX, _ROOT, minimum=_CELERY_MESSAGE_BYTES_MIN)
 
 
 def _celery_outbox(top: Mapping[str, object]) -> tuple[str, ...]:

@@ -61,9 +61,8 @@ def send(task: OutgoingTask) -> None:
         return
     insert = _save(rows, task, before=_RowStatus.UNSAVED)
     if insert.row is _RowStatus.UNKNOWN and _may_run_twice(task, using):
-        insert = _save(
-            rows, task, before=_RowStatus.UNKNOWN
-        )  # which settles whether there is a row
+        # A second try settles whether there is a row.
+        insert = _save(rows, task, before=_RowStatus.UNKNOWN)
     if insert.row is _RowStatus.SAVED:
         publishing.publish_as_caller(using, [task], is_committed=True)
         return

@@ -76,7 +76,8 @@ _LAST_HELD: Final = f"""
 SELECT max(due_us) FROM (
     SELECT due_us, reason {_OF_NODE} AND {has_state(CeleryState.HELD)} AND queue = %(queue)s
     {_NEWEST_FIRST} LIMIT %(limit)s
-) newest WHERE reason NOT IN ('{SweepReason.UNCONFIRMED}', '{SweepReason.OTHER_BROKER}')"""
+) newest WHERE reason NOT IN ('{SweepReason.UNCONFIRMED}', '{SweepReason.OTHER_BROKER}',
+    '{SweepReason.REFUSED}', '{SweepReason.PARTLY_REFUSED}')"""
 _HELD_BY: Final = f"""
 SELECT id {_SENT} AND due_us BETWEEN {{now}} AND {{now}} + {HOLD_US} AND owner = %(holder)s
 ORDER BY due_us LIMIT %(limit)s"""

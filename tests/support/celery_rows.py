@@ -18,7 +18,7 @@ from coordination.connections.celery_messages import EncodedMessage
 from coordination.security.parameters import Parameters
 
 SECOND_US = 1_000_000
-_STARTED = ("running", "succeeded", "failed", "retried", "lost")
+_STARTED = ("running", "succeeded", "failed", "retried", "postponed", "lost")
 
 
 @pytest.fixture

@@ -27,6 +27,9 @@ class CeleryState(StrEnum):
     SUCCEEDED = auto()
     FAILED = auto()
     RETRIED = auto()
+    """The run has failed, and another message repeats it."""
+    POSTPONED = auto()
+    """The run has asked for a retry without an error, because it waits for something."""
     IGNORED = auto()
     """The task raised `Ignore`, as `replace()` does."""
     REVOKED = auto()

@@ -18,7 +18,7 @@ class RowGroup(NamedTuple):
 
 
 class FailedRun(NamedTuple):
-    """A run that has raised an exception, or asked for a retry."""
+    """A run that has failed, whether or not a retry follows."""
 
     task: str
     task_id: str

@@ -113,7 +113,13 @@ _REVOKED: Final = CeleryState.REVOKED
 _EXPIRED: Final = CeleryState.EXPIRED
 _DISCARDED: Final = CeleryState.DISCARDED
 _HANDED_OVER: Final = CeleryState.HANDED_OVER
-_RUN_ENDINGS: Final = (CeleryState.SUCCEEDED, _FAILED, _RETRIED, CeleryState.IGNORED)
+_RUN_ENDINGS: Final = (
+    CeleryState.SUCCEEDED,
+    _FAILED,
+    _RETRIED,
+    CeleryState.POSTPONED,
+    CeleryState.IGNORED,
+)
 
 TRANSITIONS: Final[Mapping[MessageEvent, MessageTransition]] = {
     # A sender: the caller or the sweeper.

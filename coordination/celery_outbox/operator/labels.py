@@ -15,6 +15,7 @@ STATE_LABELS: Final[dict[str, Text]] = {
     CeleryState.LOST: pgettext_lazy("task status", "Lost"),
     CeleryState.HELD: pgettext_lazy("task status", "Held"),
     CeleryState.RETRIED: pgettext_lazy("task status", "Retried"),
+    CeleryState.POSTPONED: pgettext_lazy("task status", "Postponed"),
     CeleryState.FAILED: pgettext_lazy("task status", "Failed"),
     CeleryState.SUCCEEDED: pgettext_lazy("task status", "Succeeded"),
     CeleryState.IGNORED: pgettext_lazy("task status", "Ignored"),

@@ -5,6 +5,7 @@ This surrounds Celery's tracer, so a row ends only after Celery has sent the tas
 
 import logging
 import math
+import sys
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -16,7 +17,8 @@ from coordination import conf
 from coordination.celery_outbox import relay
 from coordination.celery_outbox.core.derived_ids import name_callbacks
 from coordination.celery_outbox.core.row_header import RowHeader
-from coordination.celery_outbox.core.states import CRASHES_MAX, WITH_ERROR, CeleryState
+from coordination.celery_outbox.core.run_results import RunResult, classify
+from coordination.celery_outbox.core.states import CRASHES_MAX, CeleryState
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.message_runs import (
     MessageRun,
@@ -40,12 +42,12 @@ from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.database_waits import outlast_outage
 from coordination.connections.django_db import tenants
 from coordination.failpoints import hit
+from coordination.kernel.handler_signals import requested_delay_ms
 
 logger = logging.getLogger(__name__)
 
 POSTPONE_S: Final = 2.0
 """When a postponed task is sent again. It doubles with each crash."""
-_ENDINGS: Final = {"RETRY": CeleryState.RETRIED, "IGNORED": CeleryState.IGNORED}
 
 
 def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[str, Any]) -> Any:
@@ -75,13 +77,28 @@ def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[st
     try:
         outcome = _run(claimed.run, partial(run_task, visible))
     except Exception as error:
-        claimed.end(CeleryState.FAILED, error)
+        claimed.end(RunResult(CeleryState.FAILED, error), raised=error)
         raise
     state, raised = celery_compat.read_outcome(outcome)
-    claimed.end(
-        _ENDINGS.get(state, CeleryState.FAILED if raised else CeleryState.SUCCEEDED), raised
-    )
+    error_of_run = _error_behind(raised) if isinstance(raised, Retry) else raised
+    claimed.end(classify(state, error_of_run), raised=raised)
     return outcome
+
+
+def _error_behind(retry: Retry) -> BaseException | None:
+    """Return the error for which a task is retried, or None if the task only waits."""
+    error = retry.exc
+    # Many tasks call `retry()` in an `except` clause without passing the exception. One that the
+    # pool itself is handling, as in a child that was forked meanwhile, is not the task's.
+    if (
+        error is None
+        and not retry.__suppress_context__
+        and retry.__context__ is not sys.exception()
+    ):
+        error = retry.__context__
+    if error is None or requested_delay_ms(error) is not None:
+        return None
+    return error
 
 
 def _run_after_failure(
@@ -153,36 +170,34 @@ class _ClaimedRun:
             if not outlast_outage(has_retried, waiter=waiter, timeout_s=timeout_s):
                 return False
         except DATABASE_ERRORS:
-            self.end(CeleryState.IGNORED, RunPostponed())
+            self.end(RunResult(CeleryState.IGNORED), raised=RunPostponed())
         else:
-            self.end(CeleryState.RETRIED, None)
+            self.end(RunResult(CeleryState.RETRIED), raised=None)
         return True
 
-    def end(self, state: CeleryState, error: BaseException | None) -> None:
+    def end(self, result: RunResult, *, raised: BaseException | None) -> None:
         hit("celery.ran")
-        ending = self._ending_after(state, error)
+        ending = self._ending_after(result, raised)
         if self._relay is None or not self._relay.end(ending):
             save = partial(ClaimedMessages(ending.using).finish, ending)
             outlast_outage(save, waiter=f"The Celery task {self._task.name}")
 
-    def _ending_after(self, state: CeleryState, error: BaseException | None) -> RunEnding:
+    def _ending_after(self, result: RunResult, raised: BaseException | None) -> RunEnding:
         task, ending = self._task, self._ending
-        if isinstance(error, RunPostponed):
+        if isinstance(raised, RunPostponed):
             is_crash = self.run.is_cut_off
             delay_s = POSTPONE_S * 2 ** min(self.run.crashes, CRASHES_MAX)
             return ending._replace(event=MessageEvent.RERUN, delay_s=delay_s, is_crash=is_crash)
-        if isinstance(error, Reject) and getattr(error, "requeue", False) and task.acks_late:
+        if isinstance(raised, Reject) and getattr(raised, "requeue", False) and task.acks_late:
             is_acked = self.run.may_postpone and requests.acks_early(task, self._granted)
             return ending._replace(event=MessageEvent.RERUN if is_acked else MessageEvent.REQUEUE)
-        cause = error.exc if isinstance(error, Retry) and error.exc is not None else error
-        name = "" if cause is None or state is CeleryState.IGNORED else type(cause).__name__[:255]
-        failure = ""
-        if cause is not None and state in WITH_ERROR:
-            failure = failed_runs.describe(cause, task, self._request, ending.id)
+        if result.error is not None:
+            ending = ending._replace(
+                error=type(result.error).__name__[:255],
+                failure=failed_runs.describe(result.error, task, self._request, ending.id),
+            )
         return ending._replace(
-            state=state,
-            error=name,
-            failure=failure,
+            state=result.state,
             is_flushed=bool(task.acks_late) and not has_once(task),
             once_record=self.run.once_record,
         )

@@ -17,8 +17,6 @@ from coordination.queues.core.attempt_history import AttemptHistory
 
 EVIDENCE_MS: Final = failure_rules.CONFIRM_MS + 15_000
 """How far back a sample of failures must reach to show that they last."""
-_POLLING: Final = "Retry"
-"""The error of a run that has called `retry()` without an exception, to wait for something."""
 
 
 class FailingInputs(NamedTuple):
@@ -34,8 +32,7 @@ def suspect_tasks(failures: Iterable[FailedRun]) -> dict[str, list[FailedRun]]:
     """Return the failures, oldest first, of each name that has several failed calls."""
     by_task = defaultdict(list)
     for run in sorted(set(failures), key=lambda run: -run.age_ms):
-        if run.error != _POLLING:
-            by_task[run.task].append(run)
+        by_task[run.task].append(run)
     return {
         task: runs
         for task, runs in by_task.items()

@@ -93,6 +93,7 @@ def resend(
     `max_retries`, after which the task would be dropped.
     """
     pause_s: Any = retry_pacing.retry_delay_s() + extra_s
+    busy._postpone_ms = round(pause_s * 1000)  # so that the run does not count as a failure
     if request.is_eager:
         return cast("Exception", task.retry(exc=busy, countdown=pause_s, throw=False))
     retry_signature = task.signature_from_request(

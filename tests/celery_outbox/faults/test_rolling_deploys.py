@@ -61,7 +61,7 @@ def test_turning_the_setting_on_and_off_loses_and_doubles_nothing(site, other):
         send(4)
 
     site.wait(lambda: all(map(site.starts, keys)), other)
-    assert site.settled(other).keys() <= {"succeeded", "retried", "handed_over"}
+    assert site.settled(other).keys() <= {"succeeded", "retried", "postponed", "handed_over"}
     pass_time(LEASE_S)
     assert {site.starts(key) for key in keys} == {1}
     assert set(site.rows(other, "sends")) == {1}

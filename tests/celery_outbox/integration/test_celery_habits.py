@@ -114,7 +114,7 @@ def test_busy_lock_is_retried(site):
 
     site.wait(lambda: site.effects("busy"))
     ends = [state for state, _ in states(site, task_id)]
-    assert (ends[0], ends[-1], site.starts("busy")) == ("retried", "succeeded", 1)
+    assert (ends[0], ends[-1], site.starts("busy")) == ("postponed", "succeeded", 1)
 
 
 def test_task_sent_event_and_protocol_1(site):

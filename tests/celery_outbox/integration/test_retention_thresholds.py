@@ -32,7 +32,15 @@ COUNTS = (BATCH - 1, BATCH, BATCH + 1, 2 * BATCH + 1)
 COPY_US = 30 * DAY_US
 AWAITING_OPERATOR = ["held", "lost"]
 MAY_HAVE_A_COPY = ["discarded", "revoked"]
-LEFT_THE_BROKER = ["expired", "failed", "handed_over", "ignored", "retried", "succeeded"]
+LEFT_THE_BROKER = [
+    "expired",
+    "failed",
+    "handed_over",
+    "ignored",
+    "postponed",
+    "retried",
+    "succeeded",
+]
 
 
 def end(outbox, state, *names, **columns):

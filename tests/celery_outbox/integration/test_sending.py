@@ -316,7 +316,7 @@ def test_retry_and_replacement_survive_the_rollback_that_they_cause(shop, as_in_
     shop.wait_for("next")
     assert [message.id for message in broker.messages(shop.queue)] == [result.id]
     assert effects() == []
-    until(lambda: states() == ["retried" if kind is Retry else "ignored", "sent"])
+    until(lambda: states() == ["postponed" if kind is Retry else "ignored", "sent"])
 
 
 @pytest.mark.parametrize("base", [SimpleTestCase, TestCase])

@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 OWN = {"owner": "own", "worker": "own", "copy_id": "own"}
 OPEN = "saved sent running lost held"
-ENDINGS = "succeeded failed retried ignored revoked expired discarded handed_over"
+ENDINGS = "succeeded failed retried postponed ignored revoked expired discarded handed_over"
 
 
 def claimed():
@@ -163,13 +163,13 @@ STATEMENTS = {
         "END_RUN END_LAST_RUN",
         end("END_RUN", "succeeded"),
         OWN,
-        {f"{OPEN} failed retried ignored revoked discarded": "succeeded"},
+        {f"{OPEN} failed retried postponed ignored revoked discarded": "succeeded"},
     ),
     "end own in a batch": (
         "END_RUN END_LAST_RUN",
         lambda row: claimed().end_and_claim([ending(row, "END_RUN", "succeeded")], []),
         OWN,
-        {f"{OPEN} failed retried ignored revoked discarded": "succeeded"},
+        {f"{OPEN} failed retried postponed ignored revoked discarded": "succeeded"},
     ),
     "end an earlier run": (
         "END_RUN",

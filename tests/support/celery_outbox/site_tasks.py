@@ -166,7 +166,7 @@ def step(task, key, then):
         return work(f"{key} second")
     work(f"{key} first")
     if then == "retry":
-        raise task.retry(countdown=0)
+        raise task.retry(countdown=0, exc=KeyError(key))
     if then == "replacement":
         return task.replace(task.si(key, "last"))
     return None

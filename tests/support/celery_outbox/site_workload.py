@@ -16,7 +16,7 @@ from tests.support.waiting import pass_time
 ONCE_EFFECTS = ("parent", "parent child", "link", "first", "second", "retry")
 QUEUE = "celery"
 OPEN = ("saved", "sent", "running")
-DONE = ("succeeded", "retried")
+DONE = ("succeeded", "retried", "postponed")
 
 
 class CeleryWorkload:

@@ -4,13 +4,14 @@ from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
 from coordination.beats import repository
-from coordination.beats.core.records import STOPPED_MS
+from coordination.beats.core.records import STOPPED_MS, BeatState
 
 
 def dismiss_beat(beat_id: str, *, actor: str, reason: str) -> bool:
-    """Delete the record of a beat that is gone for good, which ends its alarm.
+    """End the alarm of a beat that is gone for good, or whose failing entries were repaired.
 
-    Return False if the beat is unknown or running. A beat that comes back is watched again.
+    Return False if the beat is unknown or has no alarm. A beat that comes back is watched again,
+    and an entry that fails again is reported again.
     Raises InvalidArgument for a malformed actor or reason.
     """
     with intervention(
@@ -21,6 +22,11 @@ def dismiss_beat(beat_id: str, *, actor: str, reason: str) -> bool:
         beat = next((each for each in repository.read_beats() if each.id == beat_id), None)
         if beat is not None:
             record.before = {"process": beat.process, "scheduler": beat.scheduler}
-        is_dismissed = beat is not None and repository.delete(beat.id, idle_ms=STOPPED_MS)
+        if beat is not None and beat.state is BeatState.FAILING:
+            record.before = {**record.before, "failing": list(beat.failing_entries)}
+            repository.change_failures(beat.id, lambda _failures: {})
+            is_dismissed = True
+        else:
+            is_dismissed = beat is not None and repository.delete(beat.id, idle_ms=STOPPED_MS)
         record.after = {"dismissed": int(is_dismissed)}
         return is_dismissed

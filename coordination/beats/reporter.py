@@ -1,24 +1,27 @@
-"""Reports from a beat's process whether its scheduler advances.
+"""Reports from a beat's process whether its scheduler advances, and which sends fail.
 
-The scheduler's thread only notes the time of its ticks. Another thread does all I/O, so that no
+The scheduler's thread only notes its ticks and sends. Another thread does all I/O, so that no
 outage of the database can delay a periodic task.
 """
 
 import logging
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from functools import wraps
 from typing import Any, Final
 
 from coordination import conf, runtime
 from coordination.beats import repository
-from coordination.beats.core import succession
-from coordination.beats.core.records import REPORT_MS, BeatSchedule
+from coordination.beats.core import send_failures, succession
+from coordination.beats.core.records import REPORT_MS, BeatRecord, BeatSchedule
 from coordination.beats.repository import BeatReport
+from coordination.beats.send_log import SendLog
 from coordination.connections.database_errors import DATABASE_ERRORS
+from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.introspection import defers_write_lock
+from coordination.connections.django_db.lifecycle import close_old_connections
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -44,7 +47,7 @@ class BeatReporter:
     """Watches the ticks of one scheduler, and keeps its record up to date."""
 
     def __init__(self, scheduler: Any) -> None:
-        """Wrap the scheduler's `tick()`. Does no I/O."""
+        """Wrap the scheduler's methods. Does no I/O."""
         self._schedule = _read_schedule(scheduler)
         self._id = self._schedule.beat_id(conf.current().node)
         self._scheduler = scheduler
@@ -53,6 +56,7 @@ class BeatReporter:
         self._has_reported = False
         self._needs_predecessor = False
         self._is_failing = False
+        self._sends = SendLog(scheduler)
         scheduler.tick = self._watched(scheduler.tick)
 
     def _watched(self, tick: Callable[..., Any]) -> Callable[..., Any]:
@@ -109,14 +113,39 @@ class BeatReporter:
             is_new = repository.insert(report, self._schedule)
             self._needs_predecessor = is_new and not self._has_reported
         self._has_reported = True
-        if is_advancing:
-            self._delete_replaced()
-
-    def _delete_replaced(self) -> None:
         beats = {beat.id: beat for beat in repository.read_beats()}
         own = beats.pop(self._id, None)
         if own is None:
             return
+        if is_advancing:
+            self._delete_replaced(own, beats)
+        self._write_failures(own)
+
+    def _write_failures(self, own: BeatRecord) -> None:
+        with self._sends.unreported() as sends:
+            if send_failures.merge(own.failures, sends) != own.failures:
+                repository.change_failures(own.id, lambda now: send_failures.merge(now, sends))
+        if own.failures and (removed := self._removed_entries(own.failures)):
+            repository.change_failures(
+                own.id, lambda now: {name: now[name] for name in now if name not in removed}
+            )
+
+    def _removed_entries(self, names: Collection[str]) -> set[str]:
+        """Return those of the entries that were deleted or disabled, and so never succeed again.
+
+        A change of `beat_schedule` needs no such check, because it makes another record.
+        """
+        if self._schedule.source != "django_celery_beat":
+            return set()
+        # The scheduler's own `schedule` lacks the entries that are not due for some hours.
+        enabled = self._scheduler.Model.objects.filter(name__in=list(names), enabled=True)
+        try:
+            with statement_deadline(enabled.db):
+                return set(names).difference(enabled.values_list("name", flat=True))
+        finally:
+            close_old_connections()
+
+    def _delete_replaced(self, own: BeatRecord, beats: Mapping[str, BeatRecord]) -> None:
         if self._needs_predecessor and (old := succession.find_predecessor(own, [*beats.values()])):
             repository.set_predecessor(own.id, predecessor=old.id)
             own = replace(own, predecessor=old.id)

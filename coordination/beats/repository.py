@@ -1,10 +1,13 @@
 """Reads and writes the records of beats in the coordinator's database. Raises `DATABASE_ERRORS`."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
 from coordination import conf
+from coordination.beats.core import send_failures
 from coordination.beats.core.records import BeatRecord, BeatSchedule
+from coordination.beats.core.send_failures import SendFailure
 from coordination.celery_outbox import portable_sql
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
@@ -23,9 +26,14 @@ UPDATE concord_celery_beat SET scheduler = %(scheduler)s, process = %(process)s,
 WHERE id = %(id)s AND {unflushed}"""
 _LINK: Final = "UPDATE concord_celery_beat SET predecessor = %(predecessor)s WHERE id = %(id)s"
 _READ: Final = """/* concord health */
-SELECT id, schedule, scheduler, process, predecessor,
-    {now} - started_us, {now} - advanced_us, {now} - reported_us
+SELECT id, schedule, scheduler, process, predecessor, failures,
+    started_us, advanced_us, reported_us, {now}
 FROM concord_celery_beat WHERE node = %(node)s ORDER BY started_us, id"""
+_READ_FAILURES: Final = """
+SELECT COALESCE(failures, ''), {now} FROM concord_celery_beat WHERE id = %(id)s"""
+_SWAP_FAILURES: Final = """
+UPDATE concord_celery_beat SET failures = %(new)s
+WHERE id = %(id)s AND COALESCE(failures, '') = %(old)s"""
 _DELETE: Final = """
 DELETE FROM concord_celery_beat
 WHERE node = %(node)s AND id = %(id)s AND advanced_us <= {now} - %(idle_us)s"""
@@ -65,6 +73,21 @@ def set_predecessor(beat_id: str, *, predecessor: str) -> None:
     _sql().change(_LINK, id=beat_id, predecessor=predecessor)
 
 
+def change_failures(
+    beat_id: str, change: Callable[[dict[str, SendFailure]], dict[str, SendFailure]]
+) -> None:
+    """Replace a beat's failures. `change` runs again if another process has written meanwhile."""
+    sql = _sql()
+    while rows := sql.rows(_READ_FAILURES, id=beat_id):
+        ((old, now_us),) = rows
+        now_ms = int(now_us) // 1000
+        stored = send_failures.from_json(old, now_ms=now_ms)
+        changed = change(stored)
+        new = send_failures.to_json(changed, now_ms=now_ms)
+        if changed == stored or sql.change(_SWAP_FAILURES, id=beat_id, old=old, new=new):
+            return
+
+
 def delete(beat_id: str, *, idle_ms: int) -> bool:
     """Delete a beat's record, unless it has advanced within `idle_ms`. Return whether it did."""
     return bool(_sql().change(_DELETE, id=beat_id, idle_us=idle_ms * 1000))
@@ -78,19 +101,23 @@ def read_beats() -> list[BeatRecord]:
         if classify(error) is ErrorKind.MISSING_SCHEMA:
             return []
         raise
-    return [
-        BeatRecord(
-            id=beat_id,
-            schedule=BeatSchedule.from_json(schedule),
-            scheduler=scheduler,
-            process=process,
-            predecessor=predecessor,
-            started_ago_ms=int(started) // 1000,
-            advanced_ago_ms=int(advanced) // 1000,
-            reported_ago_ms=int(reported) // 1000,
-        )
-        for beat_id, schedule, scheduler, process, predecessor, started, advanced, reported in rows
-    ]
+    return [_to_record(row) for row in rows]
+
+
+def _to_record(row: Any) -> BeatRecord:
+    beat_id, schedule, scheduler, process, predecessor, failures, *times = row
+    started_us, advanced_us, reported_us, now_us = map(int, times)
+    return BeatRecord(
+        id=beat_id,
+        schedule=BeatSchedule.from_json(schedule),
+        scheduler=scheduler,
+        process=process,
+        predecessor=predecessor,
+        started_ago_ms=(now_us - started_us) // 1000,
+        advanced_ago_ms=(now_us - advanced_us) // 1000,
+        reported_ago_ms=(now_us - reported_us) // 1000,
+        failures=send_failures.from_json(failures, now_ms=now_us // 1000),
+    )
 
 
 def _params(report: BeatReport) -> dict[str, Any]:

@@ -15,6 +15,8 @@ class CeleryBeat(models.Model):
     scheduler = ExactTextField(max_length=255)
     process = ExactTextField(max_length=255)
     predecessor = ExactTextField(max_length=32, db_default="")
+    # The `SendFailure` of each entry that has one, as JSON.
+    failures = models.TextField(null=True)
     started_us = models.BigIntegerField()
     advanced_us = models.BigIntegerField()
     reported_us = models.BigIntegerField()

@@ -115,8 +115,12 @@ class Cause(StrEnum):
     """A task of CELERY_OUTBOX keeps failing, for some inputs or all. The subject is its name."""
     CELERY_TASKS_FAILED = "celery_tasks_failed"
     """Tasks have failed for good. It is always a notice. The subject is the Celery queue."""
+    CELERY_TASKS_DISCARDED = "celery_tasks_discarded"
+    """A purge or a limit has removed tasks. It is always a notice. The subject is their queue."""
     CELERY_BEAT_STOPPED = "celery_beat_stopped"
     """No Celery beat advances a schedule. The subject is the id that `concord beats` lists."""
+    CELERY_BEAT_FAILING = "celery_beat_failing"
+    """A running Celery beat cannot send some of its entries. The subject is the beat's id."""
     SCHEDULE_OVERDUE = "schedule_overdue"
     """A periodic task's run was not enqueued. The subject is the schedule's key."""
     SCHEDULE_FAILED = "schedule_failed"
@@ -166,6 +170,7 @@ CELERY_TASK_CAUSES: Final = frozenset(
         Cause.CELERY_TASKS_LOST,
         Cause.CELERY_TASK_FAILING,
         Cause.CELERY_TASKS_FAILED,
+        Cause.CELERY_TASKS_DISCARDED,
     }
 )
 WRITE_BACK_CAUSES: Final = frozenset({Cause.CACHE_UNFLUSHED, Cause.CACHE_DEAD_LETTERS})
@@ -187,6 +192,7 @@ DELAY_CAUSES: Final = TRANSACTION_CAUSES | {
     Cause.QUEUE_FAILING,
     Cause.BACKLOG,
     Cause.CELERY_BEAT_STOPPED,
+    Cause.CELERY_BEAT_FAILING,
     Cause.SCHEDULE_OVERDUE,
     Cause.CACHE_UNFLUSHED,
 }

@@ -120,9 +120,11 @@ def _fails_with_outage(server: Problem, work: Problem) -> bool:
 
 
 def _holds_up_beat(server: Problem, beat: Problem) -> bool:
-    """Return whether the outage keeps a beat from reporting, or its scheduler from advancing."""
+    """Return whether the outage keeps a beat from reporting, advancing or sending."""
     if server.key == (Cause.DATABASE_UNREACHABLE, beat.params.get("beat_database")):
         return True
+    if beat.cause is Cause.CELERY_BEAT_FAILING:
+        return server.cause is Cause.BROKER_UNREACHABLE
     return bool(beat.params.get("is_stuck")) and server.cause is not Cause.CACHE_UNREACHABLE
 
 
@@ -137,7 +139,7 @@ def _server_explains(server: Problem, symptom: Problem) -> bool:
             (Cause.DATABASE_UNREACHABLE, symptom.subject),
             (Cause.STORE_UNREACHABLE, symptom.params["store"]),
         )
-    if symptom.cause is Cause.CELERY_BEAT_STOPPED:
+    if symptom.cause in (Cause.CELERY_BEAT_STOPPED, Cause.CELERY_BEAT_FAILING):
         return _holds_up_beat(server, symptom)
     if _fails_with_outage(server, symptom):
         return True

@@ -48,6 +48,8 @@ The sweeper needs about half a minute to see that another service has taken it.
 """
 CELERY_IDLE_MS: Final = 300_000
 """A Celery queue without a worker is only degraded if no task has become due for this long."""
+CELERY_DISCARD_MS: Final = 7 * 86_400_000
+"""How long health lists the Celery tasks that a purge or a queue's limit has discarded."""
 VERDICT_MS: Final = 45_000
 """A verdict is overdue if its auditor has not saved it for this long."""
 OBSERVER_START_MS: Final = 30_000

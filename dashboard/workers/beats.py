@@ -1,4 +1,4 @@
-"""Shows the Celery beats that health watches, and lets an operator dismiss a stopped one."""
+"""Shows the Celery beats that health watches, and lets an operator dismiss an alarm."""
 
 from __future__ import annotations
 
@@ -26,14 +26,18 @@ ENTRIES_MAX: Final = 20
 @require_safe
 @viewer_required
 def beat_list(request: HttpRequest) -> HttpResponse:
-    """Render the beats, the stopped ones first."""
-    beats = sorted(read_beats(), key=lambda beat: not beat.is_stopped)
+    """Render the beats, those with an alarm first."""
+    beats = sorted(read_beats(), key=lambda beat: not beat.needs_operator)
     rows = [
         {
             "beat": beat,
             "active_ms": now_ms() - beat.advanced_ago_ms,
             "entries": list(beat.schedule.entries.items())[:ENTRIES_MAX],
             "more": max(0, len(beat.schedule.entries) - ENTRIES_MAX),
+            "failing": [
+                {"name": name, "error": failure.error, "since_ms": now_ms() - failure.first_ago_ms}
+                for name, failure in beat.failing_entries.items()
+            ],
         }
         for beat in beats
     ]
@@ -52,8 +56,8 @@ def beat_list(request: HttpRequest) -> HttpResponse:
 @ActionPage(named("beat"), lambda _attempt: reverse_page("beats")).view
 @operator_action(Action.DISMISS_BEAT, lambda _attempt: None)
 def dismiss(attempt: ActionAttempt, _expected: None) -> ActionResult:
-    """Dismiss a beat, unless it has come back since the page was opened."""
+    """Dismiss a beat, unless its alarm has ended since the page was opened."""
     if dismiss_beat(attempt.name, **attempt.audit):
-        return ActionResult(_("Dismissed the beat."))
+        return ActionResult(_("Dismissed the beat's alarm."))
     text = _("Nothing was dismissed, because the beat is running or was dismissed already.")
     return ActionResult(text, level=messages.ERROR)

@@ -2,10 +2,12 @@
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from hashlib import sha256
 from typing import Final
+
+from coordination.beats.core.send_failures import SendFailure
 
 REPORT_MS: Final = 5_000
 """How often a beat reports."""
@@ -16,11 +18,13 @@ STOPPED_MS: Final = 90_000
 
 
 class BeatState(StrEnum):
-    """How a beat is doing. The last two states are a health problem."""
+    """How a beat is doing. The last three states are a health problem."""
 
     RUNNING = "running"
     SILENT = "silent"
     """It has not advanced lately, but may be restarting."""
+    FAILING = "failing"
+    """It advances, but cannot send some of its entries."""
     STUCK = "stuck"
     """A process still reports, but its scheduler stands still."""
     STOPPED = "stopped"
@@ -78,6 +82,18 @@ class BeatRecord:
     advanced_ago_ms: int
     """When a scheduler last finished a tick, or was sleeping as planned."""
     reported_ago_ms: int
+    failures: Mapping[str, SendFailure] = field(default_factory=dict)
+    """By entry, the oldest first. A successful send by any process removes the entry."""
+
+    @property
+    def failing_entries(self) -> dict[str, SendFailure]:
+        """The failures that a brief outage no longer explains."""
+        return {name: failure for name, failure in self.failures.items() if failure.is_lasting}
+
+    @property
+    def needs_operator(self) -> bool:
+        """Whether health reports the beat."""
+        return self.is_stopped or bool(self.failing_entries)
 
     @property
     def is_stopped(self) -> bool:
@@ -89,4 +105,6 @@ class BeatRecord:
         """What an operator is told about the beat."""
         if self.is_stopped:
             return BeatState.STUCK if self.reported_ago_ms < SILENT_MS else BeatState.STOPPED
+        if self.failing_entries:
+            return BeatState.FAILING
         return BeatState.RUNNING if self.advanced_ago_ms < SILENT_MS else BeatState.SILENT

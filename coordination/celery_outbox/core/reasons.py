@@ -1,6 +1,7 @@
 """Why the sweeper has sent a message again, held it, or ended it without a run."""
 
 from enum import StrEnum, auto
+from typing import Final
 
 
 class SweepReason(StrEnum):
@@ -36,3 +37,7 @@ class SweepReason(StrEnum):
     QUEUE_LIMIT = auto()
     OWN_STRATEGY = auto()
     """Its task has a `Strategy` that starts it without a claim."""
+
+
+DROP_REASONS: Final = (SweepReason.PURGED, SweepReason.QUEUE_LIMIT)
+"""Why a task is discarded without an operator. The index `concord_celery_dropped` lists them."""

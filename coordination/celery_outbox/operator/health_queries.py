@@ -10,7 +10,8 @@ from django.db.models import Count, F, Max
 
 from coordination import conf
 from coordination.celery_outbox.core.loss_rules import LEASE_US
-from coordination.celery_outbox.core.states import UNFINISHED, CeleryState, LossReason
+from coordination.celery_outbox.core.reasons import DROP_REASONS
+from coordination.celery_outbox.core.states import UNFINISHED, WITH_ERROR, CeleryState, LossReason
 from coordination.celery_outbox.core.symptoms import (
     FailedRun,
     LastRetry,
@@ -28,7 +29,6 @@ SAMPLE_ROWS: Final = 1_000
 """Counting stops above this number."""
 ENDED_ROWS: Final = 20_000
 FAILURE_WINDOW_US: Final = 3_600_000_000
-_FAILURES: Final = (CeleryState.FAILED, CeleryState.RETRIED)
 
 
 class _AgedRow(NamedTuple):
@@ -76,6 +76,26 @@ class OutboxSymptoms:
         sample = rows.values_list(*_AgedRow._fields)[: SAMPLE_ROWS + 1]
         return _by_queue([_AgedRow(*row) for row in sample], is_capped=len(sample) > SAMPLE_ROWS)
 
+    def dropped(self, *, within_ms: int) -> list[RowGroup]:
+        """Return the rows that were discarded without an operator, by queue and reason.
+
+        Each queue has its own sample, so that one which drops all day hides no other.
+        """
+        discarded = messages(self.using).filter(state=CeleryState.DISCARDED)
+        groups = []
+        for reason in DROP_REASONS:
+            rows = discarded.filter(reason=reason).annotate(age_us=self.now_us - F("ended_us"))
+            recent = rows.filter(ended_us__gte=self.now_us - within_ms * 1000)
+            queues = rows.order_by("queue").values_list("queue", flat=True)
+            queue = queues.first()
+            while queue is not None:
+                latest = recent.filter(queue=queue).order_by("-ended_us")
+                sample = latest.values_list(*_AgedRow._fields)[: SAMPLE_ROWS + 1]
+                is_capped = len(sample) > SAMPLE_ROWS
+                groups += _by_queue([_AgedRow(*row) for row in sample], is_capped=is_capped)
+                queue = queues.filter(queue__gt=queue).first()
+        return groups
+
     def worker_silences(self) -> dict[str, int]:
         """Return how long ago each queue last had a worker. Only one database has these records."""
         workers = CeleryWorker.objects.using(self.using).filter(node=conf.current().node)
@@ -120,7 +140,7 @@ class OutboxSymptoms:
         """Return the latest failed runs, and those that were the latest `before_ms` ago."""
         sample = ended_since(
             self.using,
-            _FAILURES,
+            WITH_ERROR,
             since_us=self.now_us - FAILURE_WINDOW_US,
             now_us=self.now_us - before_ms * 1000,
             limit=SAMPLE_ROWS,
@@ -148,7 +168,7 @@ class OutboxSymptoms:
                 has_succeeded=row.state == CeleryState.SUCCEEDED,
                 age_ms=self._age_ms(row.ended_us or row.eta_us or row.created_us),
             )
-            for row in retries.exclude(state__in=_FAILURES).values_list(*columns, named=True)
+            for row in retries.exclude(state__in=WITH_ERROR).values_list(*columns, named=True)
             if row.retries and row.state in (*UNFINISHED, CeleryState.SUCCEEDED)
         ]
 

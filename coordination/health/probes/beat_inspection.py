@@ -1,6 +1,5 @@
-"""Finds the Celery beats that have stopped."""
+"""Finds the Celery beats that have stopped, or cannot send an entry."""
 
-from collections.abc import Iterator
 from typing import Final
 
 from coordination import conf
@@ -8,7 +7,7 @@ from coordination.beats.repository import read_beats
 from coordination.health.causes import Cause
 from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import Inspection
-from coordination.health.rules.beat_problems import stopped_beats
+from coordination.health.rules.beat_problems import failing_beats, stopped_beats
 from coordination.runtime import clock
 
 WITHOUT_BEATS_S: Final = 60.0
@@ -19,12 +18,16 @@ WITH_BEATS_S: Final = 10.0
 class BeatInspection(Inspection):
     """Reads the records of the beats, of which each schedule has one."""
 
-    causes = frozenset({Cause.CELERY_BEAT_STOPPED})
+    causes = frozenset({Cause.CELERY_BEAT_STOPPED, Cause.CELERY_BEAT_FAILING})
     every_s = WITH_BEATS_S
     follows_servers = True
 
-    def _find(self) -> Iterator[RawProblem]:
+    def _find(self) -> list[RawProblem]:
         beats = read_beats()
         self.every_s = WITH_BEATS_S if beats else WITHOUT_BEATS_S
         using = conf.current().transactions.using
-        return stopped_beats(beats, using=using, now_ms=clock.time_ms())
+        now_ms = clock.time_ms()
+        return [
+            *stopped_beats(beats, using=using, now_ms=now_ms),
+            *failing_beats(beats, using=using, now_ms=now_ms),
+        ]

@@ -112,6 +112,8 @@ def _stuck_rows(looks: _DatabaseLooks, now_ms: int) -> Iterator[RawProblem]:
     for state, cause in _AWAITING.items():
         groups = looks.gather(partial(OutboxSymptoms.awaiting_operator, state=state))
         yield from celery_problems.awaiting_operator(cause, groups, now_ms)
+    dropped = looks.gather(partial(OutboxSymptoms.dropped, within_ms=thresholds.CELERY_DISCARD_MS))
+    yield from celery_problems.discarded_tasks(dropped, now_ms)
 
 
 def _missing_processes(looks: _DatabaseLooks, now_ms: int) -> Iterator[RawProblem]:

@@ -1,4 +1,4 @@
-"""Finds and describes Celery beats that have stopped."""
+"""Finds and describes Celery beats that have stopped, or cannot send an entry."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -11,7 +11,7 @@ from coordination.health import thresholds
 from coordination.health.causes import Cause, HealthStatus
 from coordination.health.findings import PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
-from coordination.health.rules.text_parts import concord_command, name_list
+from coordination.health.rules.text_parts import concord_command, name_list, with_detail
 from coordination.translatable import Text
 
 
@@ -34,7 +34,41 @@ def stopped_beats(beats: Iterable[BeatRecord], *, using: str, now_ms: int) -> It
             )
 
 
-def _describe(_beat_id: str, params: Params) -> ProblemDescription:
+def failing_beats(beats: Iterable[BeatRecord], *, using: str, now_ms: int) -> Iterator[RawProblem]:
+    """Yield a problem for each beat that advances, but has entries whose sends fail."""
+    for beat in beats:
+        if beat.state is BeatState.FAILING:
+            failures = beat.failing_entries
+            oldest = max(failures.values(), key=lambda failure: failure.first_ago_ms)
+            yield RawProblem(
+                cause=Cause.CELERY_BEAT_FAILING,
+                subject=beat.id,
+                status=HealthStatus.DEGRADED,
+                params={
+                    "process": beat.process,
+                    "entries": list(failures)[: thresholds.AFFECTED_MAX],
+                    "error": oldest.error,
+                    "beat_database": using,
+                },
+                since_ms=now_ms - oldest.first_ago_ms,
+            )
+
+
+def _describe_failing(_beat_id: str, params: Params) -> ProblemDescription:
+    title = _("Celery beat cannot send some periodic tasks on {process}")
+    effect = _("These entries have failed, and have not been sent since: {names}.")
+    return ProblemDescription(
+        with_detail(
+            format_lazy(title, process=params.get("process", "?")), params.get("error", "")
+        ),
+        format_lazy(effect, names=name_list(list(params.get("entries", ())))),
+        _("Read the beat's log, and fix the cause. The alarm ends once each entry has been sent."),
+        concord_command("beats"),
+        link=PageLink(_("View beats"), "workers", "beats/"),
+    )
+
+
+def _describe_stopped(_beat_id: str, params: Params) -> ProblemDescription:
     if params.get("is_stuck"):
         title = _("Celery beat has stopped sending tasks on {process}")
         fix = _("Its process runs, but its scheduler is stuck. Read its log, and restart it.")
@@ -62,5 +96,8 @@ def _effect(params: Params) -> Text:
 
 # Beat tries to reach a broker that was down only every 30 seconds.
 RULES: Final = RuleSet(
-    causes={Cause.CELERY_BEAT_STOPPED: CauseDefinition(_describe, recovers_slowly=True)}
+    causes={
+        Cause.CELERY_BEAT_STOPPED: CauseDefinition(_describe_stopped, recovers_slowly=True),
+        Cause.CELERY_BEAT_FAILING: CauseDefinition(_describe_failing, recovers_slowly=True),
+    }
 )

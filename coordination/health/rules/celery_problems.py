@@ -9,7 +9,7 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.celery_outbox.core.reasons import SweepReason
+from coordination.celery_outbox.core.reasons import DROP_REASONS, SweepReason
 from coordination.celery_outbox.core.symptoms import QueueWait, RowGroup
 from coordination.health import thresholds
 from coordination.health.causes import Cause, HealthStatus
@@ -24,7 +24,7 @@ from coordination.health.rules.text_parts import (
     with_detail,
     with_error,
 )
-from coordination.translatable import Text
+from coordination.translatable import Text, join_sentences
 
 AWAITED_STATES: Final = {Cause.CELERY_TASKS_LOST: "lost", Cause.CELERY_TASKS_HELD: "held"}
 """The state of the rows that a problem with this cause is about."""
@@ -40,11 +40,16 @@ def _link(label: Text, **terms: str) -> PageLink:
     return PageLink(label, "celery-tasks", f"?{urlencode({'q': filter_text(**terms)})}")
 
 
-def _group_params(groups: Sequence[RowGroup]) -> dict[str, Any]:
-    tasks = dict.fromkeys(task for group in groups for task in group.tasks)
+def _count_params(groups: Sequence[RowGroup]) -> dict[str, Any]:
     return {
         "count": sum(group.rows for group in groups),
         "is_capped": any(group.is_capped for group in groups),
+    }
+
+
+def _group_params(groups: Sequence[RowGroup]) -> dict[str, Any]:
+    tasks = dict.fromkeys(task for group in groups for task in group.tasks)
+    return _count_params(groups) | {
         "task": name_list(list(tasks)),
         "error": max(group.error for group in groups),
     }
@@ -109,10 +114,7 @@ def awaiting_operator(
 ) -> Iterator[RawProblem]:
     """Yield a problem for each queue with lost tasks or held ones, or a notice of failed ones."""
     is_notice = cause is Cause.CELERY_TASKS_FAILED
-    by_queue = defaultdict(list)
-    for group in groups:
-        by_queue[group.queue].append(group)
-    for queue, of_queue in by_queue.items():
+    for queue, of_queue in _by_queue(groups).items():
         yield RawProblem(
             cause=cause,
             subject=queue,
@@ -120,6 +122,32 @@ def awaiting_operator(
             params=_group_params(of_queue) | _held_params(cause, of_queue),
             since_ms=now_ms - max(group.age_ms for group in of_queue),
         )
+
+
+def discarded_tasks(groups: Sequence[RowGroup], now_ms: int) -> Iterator[RawProblem]:
+    """Yield a notice for each queue with tasks that were discarded without an operator.
+
+    The site has asked for the purge or the limit, so that is no alarm.
+    """
+    for queue, of_queue in _by_queue(groups).items():
+        by_reason = {}
+        for reason in DROP_REASONS:
+            if of_reason := [group for group in of_queue if group.reason == reason]:
+                by_reason[reason.value] = _count_params(of_reason)
+        yield RawProblem(
+            cause=Cause.CELERY_TASKS_DISCARDED,
+            subject=queue,
+            status=HealthStatus.OK,
+            params=_group_params(of_queue) | by_reason,
+            since_ms=now_ms - max(group.age_ms for group in of_queue),
+        )
+
+
+def _by_queue(groups: Sequence[RowGroup]) -> dict[str, list[RowGroup]]:
+    by_queue = defaultdict(list)
+    for group in groups:
+        by_queue[group.queue].append(group)
+    return by_queue
 
 
 def _held_params(cause: Cause, groups: Sequence[RowGroup]) -> dict[str, Any]:
@@ -165,6 +193,31 @@ def _describe_failed(queue: str, params: Params) -> ProblemDescription:
     )
 
 
+def _describe_discarded(queue: str, params: Params) -> ProblemDescription:
+    title = format_lazy(_("Celery tasks of the queue {name} were discarded"), name=queue or "?")
+    effects = []
+    if purged := params.get(SweepReason.PURGED):
+        effect = ngettext_lazy(
+            "A purge has removed {count} task.",
+            "A purge has removed {count} tasks.",
+            purged["count"],
+        )
+        effects.append(_counted(effect, purged))
+    if dropped := params.get(SweepReason.QUEUE_LIMIT):
+        effect = ngettext_lazy(
+            "The queue's limits or its dead-letter exchange have removed {count} task.",
+            "The queue's limits or its dead-letter exchange have removed {count} tasks.",
+            dropped["count"],
+        )
+        effects.append(_counted(effect, dropped))
+    return ProblemDescription(
+        with_detail(title, params.get("task", "")),
+        join_sentences(*effects, _("Concord does not send them again.")),
+        _("If that was not intended, call the tasks again. This notice ends after a week."),
+        link=_link(_("View discarded tasks"), state="discarded", queue_name=queue),
+    )
+
+
 def _describe_held(queue: str, params: Params) -> ProblemDescription:
     count, reason = params.get("count", 1), params.get("reason")
     fix: Text
@@ -185,6 +238,27 @@ def _describe_held(queue: str, params: Params) -> ProblemDescription:
             count,
         )
         fix = _("Check whether each task has run. Then discard it, or send it again.")
+    elif reason == SweepReason.REFUSED:
+        effect = ngettext_lazy(
+            "{count} task cannot be published, because the broker or its transport refuses it.",
+            "{count} tasks cannot be published, because the broker or its transport refuses them.",
+            count,
+        )
+        advice = _(
+            "The log has the whole error. If a limit or a permission of the broker causes it, "
+            "change that and send them again. Otherwise discard them, and correct the call."
+        )
+        fix = with_error(advice, params.get("error", ""))
+    elif reason == SweepReason.PARTLY_REFUSED:
+        effect = ngettext_lazy(
+            "A full queue has refused {count} task, which other queues may already have.",
+            "A full queue has refused {count} tasks, which other queues may already have.",
+            count,
+        )
+        fix = _(
+            "Drain the full queue, and check whether each task has run. Then discard it, or send "
+            "it again, which gives every queue of its route another copy."
+        )
     else:
         effect = ngettext_lazy(
             "{count} task has vanished from the broker, and no failure accounts for that.",
@@ -285,5 +359,6 @@ RULES: Final = RuleSet(
         Cause.CELERY_TASKS_LOST: CauseDefinition(_describe_lost),
         Cause.CELERY_TASK_FAILING: CauseDefinition(_describe_failing),
         Cause.CELERY_TASKS_FAILED: CauseDefinition(_describe_failed, check_id="concord.W147"),
+        Cause.CELERY_TASKS_DISCARDED: CauseDefinition(_describe_discarded),
     }
 )

@@ -22,13 +22,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--dismiss",
         metavar="ID",
-        help="End the alarm of a stopped beat. If the beat comes back, health watches it again.",
+        help="End the alarm of a stopped or failing beat. Health reports its next fault again.",
     )
     parser.add_argument("--reason", default="", help="Reason to record in the audit log.")
 
 
 def handle(options: Mapping[str, Any]) -> int:
-    """Dismiss a beat if requested. Otherwise list the beats, and return 1 if any has stopped."""
+    """Dismiss a beat if requested. Otherwise list the beats, and return 1 if any has an alarm."""
     if options["dismiss"] is not None:
         _dismiss(options["dismiss"], reason=options["reason"])
         return 0
@@ -37,7 +37,7 @@ def handle(options: Mapping[str, Any]) -> int:
         sys.stdout.write("\n  ".join(_describe(beat)) + "\n")
     if not beats:
         sys.stdout.write("No Celery beat is known.\n")
-    return int(any(beat.is_stopped for beat in beats))
+    return int(any(beat.needs_operator for beat in beats))
 
 
 def _dismiss(beat_id: str, *, reason: str) -> None:
@@ -45,7 +45,7 @@ def _dismiss(beat_id: str, *, reason: str) -> None:
         is_dismissed = dismiss_beat(beat_id, actor=system_user(), reason=reason)
     if not is_dismissed:
         raise InvalidArgument(
-            f"No beat with the id {short_repr(beat_id)} has been stopped for "
+            f"No beat with the id {short_repr(beat_id)} is failing, or has been stopped for "
             f"{STOPPED_MS // 1000} seconds. Run `concord beats` to list the beats."
         )
     sys.stdout.write(f"Dismissed the beat {beat_id}.\n")
@@ -59,6 +59,8 @@ def _describe(beat: BeatRecord) -> list[str]:
     ]
     if beat.schedule.entries:
         lines.append(f"Entries: {', '.join(beat.schedule.entries)}")
+    for name, failure in beat.failing_entries.items():
+        lines.append(f"Not sent for {failure.first_ago_ms // 1000} s: {name} ({failure.error})")
     if beat.is_stopped:
         command = concord_command("beats", "--dismiss", beat.id)
         lines.append(f"If it is gone for good: {command} --reason '…'")

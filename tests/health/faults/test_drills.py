@@ -35,7 +35,8 @@ SOAKED = {
         celery.all_failing celery.without_worker celery.lost_with_its_worker
         celery.held_after_a_purge""",
     "beats": """beat.killed_beside_another beat.embedded_and_shut_down beat.stuck_in_a_tick
-        beat.frozen_with_database_scheduler beat.redeployed_and_asleep beat.one_of_two_shared""",
+        beat.frozen_with_database_scheduler beat.redeployed_and_asleep beat.one_of_two_shared
+        beat.entry_failing""",
     "interference": "commit.heuristic commit.blocked_sessions",
     "peer": "commit.silent_peer",
 }

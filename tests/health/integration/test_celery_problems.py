@@ -1,9 +1,9 @@
 """Health and the doctor name the Celery tasks that fail, wait, are lost or are held."""
 
 import pytest
-from django.db import connections
+from django.db import connections, transaction
 
-from coordination.celery_outbox.operator import health_queries, sweeper_presence
+from coordination.celery_outbox.operator import databases, health_queries, sweeper_presence
 from coordination.celery_outbox.operator.databases import now_us
 from coordination.doctor import database, health_messages
 from coordination.health.api import read_health, reset_health, uses_celery_outbox
@@ -20,6 +20,9 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 FAILING = (Cause.CELERY_TASK_FAILING, "shop.send")
 UNSERVED = (Cause.CELERY_WORKER_MISSING, "mail")
 STALLED = (Cause.OUTBOX_STALLED, "bank_a celery")
+ROWS_READ = """
+SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables
+WHERE relid = 'concord_celery_message'::regclass"""
 
 
 @pytest.fixture(autouse=True)
@@ -43,6 +46,15 @@ def test_a_task_that_keeps_retrying_is_named_beside_healthy_ones():
     assert set(problems()) == {FAILING}
     (message,) = health_messages.messages(read_health())
     assert "shop.send is failing: OSError. 7 of the last 7 attempts" in message.msg
+
+
+def test_waiting_runs_neither_fail_nor_hide_a_failing_task(monkeypatch):
+    monkeypatch.setattr(health_queries, "SAMPLE_ROWS", 12)
+    for ago_s in (50, 40, 30, 20, 10, 5):
+        store_messages("retried", ago_s=ago_s, error="OSError")
+        store_messages("postponed", 15, ago_s=ago_s - 4, task="celery.chord_unlock")
+
+    assert set(problems()) == {FAILING}
 
 
 def test_successes_in_another_database_and_after_a_resend_outweigh_failures():
@@ -93,7 +105,6 @@ def test_a_task_that_keeps_failing_for_some_inputs_is_named():
     fail_among_successes("rare", 60, 50, 20, 10)
     fail_among_successes("recovered", *spread, then="succeeded")
     fail_among_successes("revoked", *spread, then="revoked")
-    fail_among_successes("polling", *spread, then="sent", error="Retry")
     fail_among_successes("stopped", *(seconds + 100 for seconds in spread))
     fail_among_successes("outage", 90, 55, 50, 48, 45, 40, 2)
     fail_among_successes("outage-with-retries", 90, 55, 50, 48, 45, 40, then="sent")
@@ -175,6 +186,72 @@ def test_lost_and_held_tasks_of_all_databases_are_counted_without_the_setting():
     assert str(held.effect).startswith("5 tasks have vanished")
     assert held.command.endswith("celery-tasks --state held --queue mail")
     assert uses_celery_outbox()
+
+
+@pytest.mark.parametrize(
+    ("reason", "error", "effect", "fix"),
+    [
+        ("refused", "PreconditionFailed", "cannot be published", "was: PreconditionFailed."),
+        ("partly_refused", "", "other queues may already have", "another copy"),
+    ],
+)
+def test_refused_tasks_have_their_own_advice(reason, error, effect, fix):
+    store_messages("held", 2, reason=reason, error=error)
+
+    (held,) = problems().values()
+
+    assert (effect in str(held.effect), fix in str(held.fix)) == (True, True)
+
+
+def discard_notices():
+    health = read_health(fresh=True)
+    assert (health.status, list(health_messages.messages(health))) == (HealthStatus.OK, [])
+    found = [each for each in health.notices if each.cause is Cause.CELERY_TASKS_DISCARDED]
+    return {notice.subject: notice for notice in found}
+
+
+def test_tasks_that_were_discarded_without_an_operator_are_a_notice_for_a_week(monkeypatch):
+    monkeypatch.setattr(health_queries, "SAMPLE_ROWS", 5)
+    store_messages("discarded", 2, reason="purged", ago_s=6 * 86_400)
+    store_messages("discarded", reason="purged", using="bank_a")
+    store_messages("discarded", reason="queue_limit", ago_s=60)
+    store_messages("discarded", 10)
+    store_messages("discarded", 10, reason="queue_limit", queue="prices")
+    store_messages("discarded", reason="purged", queue="old", ago_s=8 * 86_400)
+    store_messages("discarded", reason="purged", queue="theirs", node="another")
+    store_messages("succeeded", reason="purged", queue="turned-up")
+
+    notices = discard_notices()
+
+    assert set(notices) == {"mail", "prices"}
+    assert str(notices["mail"].effect).startswith(
+        "A purge has removed 3 tasks. The queue's limits or its dead-letter exchange have removed "
+        "1 task."
+    )
+    assert "5+ tasks" in str(notices["prices"].effect)
+
+
+@pytest.mark.parametrize("has_statistics", [False, True])
+def test_discarded_tasks_cost_what_the_notice_shows(monkeypatch, has_statistics):
+    monkeypatch.setattr(health_queries, "SAMPLE_ROWS", 5)
+    with connections["default"].cursor() as cursor:
+        cursor.execute("TRUNCATE concord_celery_message; ANALYZE concord_celery_message")
+        store_messages("discarded", 300, reason="queue_limit", ago_s=60)
+        store_messages("discarded", 300)
+        if has_statistics:
+            cursor.execute("ANALYZE concord_celery_message")
+    look = health_queries.OutboxSymptoms.of("default")
+    databases.in_each(lambda _using: look.dropped(within_ms=600_000))  # marks dead index entries
+
+    def rows_read(_using):
+        with transaction.atomic(), connections["default"].cursor() as cursor:
+            cursor.execute(ROWS_READ)
+            (before,) = cursor.fetchone()
+            look.dropped(within_ms=600_000)
+            cursor.execute(ROWS_READ)
+            return cursor.fetchone()[0] - before
+
+    assert 6 <= databases.in_each(rows_read, ["default"]).found["default"] < 30
 
 
 def test_another_projects_rows_do_not_put_the_outbox_in_use():

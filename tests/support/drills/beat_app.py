@@ -3,9 +3,10 @@
 import os
 
 from celery import Celery
+from celery.beat import BeatLazyFunc
 from celery.schedules import schedule
 
-from tests.support.drills.switches import hang_while
+from tests.support.drills.switches import hang_while, is_on
 
 NAME = os.environ["BEAT_APP"]
 
@@ -16,10 +17,17 @@ class Hanging(schedule):
         return super().is_due(last_run_at)
 
 
+def argument():
+    if is_on("argument"):
+        raise LookupError(NAME)
+
+
 every = Hanging(float(os.environ["BEAT_EVERY_S"]))
+# A scheduler that stores its entries in a database cannot store a function.
+arguments = [BeatLazyFunc(argument)] if NAME == "failing" else []
 app = Celery(NAME)
 app.config_from_object("django.conf:settings", namespace="CELERY")
 app.conf.beat_schedule = {
-    name: {"task": "drill.periodic", "schedule": every}
+    name: {"task": "drill.periodic", "schedule": every, "args": arguments}
     for name in os.environ["BEAT_ENTRIES"].split()
 }

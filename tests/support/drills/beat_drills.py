@@ -74,6 +74,14 @@ def stuck_in_a_tick():
         ends(CAUSE, record.id)
 
 
+def entry_failing():
+    with beat("failing") as (_, record):
+        with switched_on("argument"):
+            says = ["cannot send", "LookupError", "nightly"]
+            alarm("celery_beat_failing", record.id, says=says, within_s=ALARM_S)
+        ends("celery_beat_failing", record.id)
+
+
 def redeployed_and_asleep():
     """Expect no alarm for a restart with other entries, nor for five minutes between two ticks."""
     with beat("deployed", "before") as (running, _):

@@ -1,9 +1,11 @@
 """A run's state says whether it has failed or only waits, whatever its exception looks like."""
 
 from concurrent.futures import ThreadPoolExecutor
+from importlib import import_module
 
 import pytest
 from celery import current_task
+from django.db import connection
 
 from coordination import lock, locked
 from coordination.celery_outbox.operator.failures import shown_traceback
@@ -11,6 +13,7 @@ from coordination.exceptions import LockTimeout
 from tests.support.celery_outbox.in_process import as_in_production, shop
 from tests.support.celery_outbox.stepped_worker import worker
 from tests.support.celery_outbox.stopped_clocks import clocks, outbox, rows
+from tests.support.celery_rows import states, store_messages
 
 __all__ = ["as_in_production", "clocks", "outbox", "shop", "worker"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
@@ -108,3 +111,17 @@ def test_an_exception_that_the_pool_is_handling_is_not_the_tasks(worker):
         row = ended_row(worker)
 
     assert row.state == "postponed"
+
+
+def test_the_migration_converts_the_polls_of_every_node_and_back():
+    migration = import_module("coordination.migrations.0103_celery_endings")
+    for node in ("a", "b"):
+        store_messages("retried", error="Retry", node=node)
+    store_messages("retried", error="OSError")
+
+    with connection.schema_editor() as editor:
+        migration.mark_postponed(None, editor)
+        assert states() == ["postponed", "postponed", "retried"]
+
+        migration.mark_retried(None, editor)
+        assert states() == ["retried"] * 3

@@ -1,6 +1,5 @@
 """Notes which entries a scheduler has sent, because Celery only logs a failure and ticks on."""
 
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import wraps
@@ -8,6 +7,7 @@ from typing import Any, NamedTuple
 
 from celery.beat import SchedulingError
 
+from coordination import runtime
 from coordination.beats.core.send_failures import EntrySends, SendFailure
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock
@@ -37,7 +37,7 @@ class SendLog:
 
     def __init__(self, scheduler: Any) -> None:
         """Wrap the scheduler's `apply_async()` and `is_due()`. Does no I/O."""
-        self._lock = threading.Lock()
+        self._lock = runtime.mutex()
         self._notes: dict[str, _Notes] = {}
         self._with_broken_schedule: set[str] = set()
         scheduler.apply_async = self._watched_send(scheduler.apply_async)

@@ -87,7 +87,7 @@ def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[st
 
 def _error_behind(retry: Retry) -> BaseException | None:
     """Return the error for which a task is retried, or None if the task only waits."""
-    error = retry.exc
+    error: BaseException | None = retry.exc
     # Many tasks call `retry()` in an `except` clause without passing the exception. One that the
     # pool itself is handling, as in a child that was forked meanwhile, is not the task's.
     if (

@@ -258,6 +258,9 @@ DROP INDEX concord_commit_branch_gid_cd4b23e0_like;
 
 -- No query compares an id with LIKE.
 DROP INDEX concord_celery_message_id_7dc0320c_like;
+-- Health counts the tasks that were discarded without an operator.
+CREATE INDEX concord_celery_dropped ON concord_celery_message (node, reason, queue, ended_us)
+    WHERE state = 'discarded' AND reason IN ('purged', 'queue_limit');
 
 -- The tasks that were sent again or started twice; see celery_outbox/core/repeats.py.
 CREATE INDEX concord_celery_repeated ON concord_celery_message (node, created_us)

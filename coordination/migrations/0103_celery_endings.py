@@ -42,7 +42,7 @@ def mark_retried(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
 
 
 class Migration(OnlineMigration):
-    dependencies = [("coordination", "0101_lock_processes")]
+    dependencies = [("coordination", "0102_celery_repeats")]
     locked_tables = ["concord_celery_beat"]
     operations = [
         AddFieldWhereMissing("celerybeat", "failures", models.TextField(null=True)),

@@ -153,7 +153,9 @@ def _without_messages(error: BaseException, seen: set[int]) -> Exception:
     hidden.__suppress_context__ = True
     if id(error) not in seen and len(seen) < _CAUSES_MAX:
         seen.add(id(error))
-        cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
+        cause = error.__cause__
+        if cause is None and not error.__suppress_context__:
+            cause = error.__context__
         if isinstance(error, BaseExceptionGroup):
             members = [_without_messages(each, seen) for each in error.exceptions]
             hidden.__cause__ = ExceptionGroup("its members", members)

@@ -88,7 +88,9 @@ def _redact_chain(error: BaseException, secrets: Secrets, outer: frozenset[int])
     if id(error) in outer or len(outer) > _CHAIN_MAX:
         return Exception("further exceptions are omitted")
     outer |= {id(error)}
-    earlier = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
+    earlier = error.__cause__
+    if earlier is None and not error.__suppress_context__:
+        earlier = error.__context__
     members = list(error.exceptions) if isinstance(error, BaseExceptionGroup) else []
     texts = [_message(error), *map(str, getattr(error, "__notes__", ()))]
     safe_earlier = None if earlier is None else _redact_chain(earlier, secrets, outer)
@@ -100,7 +102,7 @@ def _redact_chain(error: BaseException, secrets: Secrets, outer: frozenset[int])
     names = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
     base, arguments = (BaseExceptionGroup, [safe_members]) if members else (Exception, [])
     copy: BaseException = type(kind.__name__, (base,), names)(message, *arguments)
-    setattr(copy, "__cause__" if error.__cause__ else "__context__", safe_earlier)
+    setattr(copy, "__context__" if error.__cause__ is None else "__cause__", safe_earlier)
     for note in notes:
         copy.add_note(note)
     return copy.with_traceback(error.__traceback__)

@@ -31,6 +31,7 @@ _LOOKS: Final[dict[str, tuple[str, str, bool]]] = {
     CeleryState.LOST: ("warning", "bad", False),
     CeleryState.HELD: ("pause", "wait", False),
     CeleryState.RETRIED: ("undo", "wait", True),
+    CeleryState.POSTPONED: ("clock", "idle", True),
     CeleryState.FAILED: ("bad", "bad", False),
     CeleryState.SUCCEEDED: ("ok", "ok", True),
 }

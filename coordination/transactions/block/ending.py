@@ -406,7 +406,7 @@ class BlockEnding:
                 clear_block_limit(member.connection)
                 _exit_with_commit(member, partial(self._run_entry_hooks, member))
             except Exception as error:  # noqa: BLE001 - a library must still see the other commits
-                failure = failure or error
+                failure = error if failure is None else failure
         self._has_left = failure is None
         if self._hooks:
             first.connection.run_on_commit = self._levels.in_order(self._hooks)

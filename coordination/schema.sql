@@ -260,7 +260,7 @@ DROP INDEX concord_commit_branch_gid_cd4b23e0_like;
 DROP INDEX concord_celery_message_id_7dc0320c_like;
 
 -- The tasks that were sent again or started twice; see celery_outbox/core/repeats.py.
-CREATE INDEX concord_celery_repeated ON concord_celery_message (node, created_us)
+CREATE INDEX concord_celery_repeated ON concord_celery_message (node, (created_us + 0))
     WHERE retained <> '' OR starts > 1 OR losses > 0 OR reason = 'operator'
         OR crashes > 0 AND state NOT IN ('lost', 'discarded');
 

@@ -17,7 +17,7 @@ UPDATE = "UPDATE concord_celery_worker SET kind = %s, worker = %s WHERE id = %s"
 # Release 0.9 stored evidence under a worker's name with a suffix, or under these names.
 SUFFIXED = re.compile(r"(.*:[0-9]+:[0-9a-f]{8}):(poll|[0-9]+)")
 NAMELESS = {"stranger": "without Concord", "sweeper": "sweeper"}
-REPEATED = """(node, created_us)
+REPEATED = """(node, (created_us + 0))
 WHERE retained <> '' OR starts > 1 OR losses > 0 OR reason = 'operator'
     OR crashes > 0 AND state NOT IN ('lost', 'discarded')"""
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from django.db import connections
-from django.db.models import BooleanField, Q, QuerySet
+from django.db.models import BigIntegerField, BooleanField, Q, QuerySet
 from django.db.models.expressions import RawSQL
 
 from coordination.admin_base import windows
@@ -37,14 +37,21 @@ def is_repeated() -> Q:
     return Q(RawSQL(IS_REPEATED, (), BooleanField()))  # noqa: S611
 
 
+def _newest_repeated(rows: QuerySet[Any]) -> QuerySet[Any]:
+    """Return the repeated rows in an order that only their index has, whatever the statistics."""
+    at_us = RawSQL("created_us + 0", (), BigIntegerField())
+    repeated: QuerySet[Any] = rows.filter(is_repeated()).annotate(repeat_us=at_us)
+    return repeated.order_by("-repeat_us")
+
+
 def repeated_pages(rows: QuerySet[CeleryMessage]) -> Iterator[list[CeleryMessage]]:
     """Yield those of these rows that were sent again or started twice, newest first."""
-    repeated = rows.filter(is_repeated()).defer(*LARGE_COLUMNS).order_by("-created_us", "-id")
+    repeated = _newest_repeated(rows).defer(*LARGE_COLUMNS).order_by("-repeat_us", "-id")
     remaining = repeated
     while page := list(remaining[:PAGE_ROWS]):
         yield page
         last = page[-1]
-        remaining = repeated.filter(created_us__lte=last.created_us)
+        remaining = repeated.filter(repeat_us__lte=last.created_us)
         remaining = remaining.exclude(created_us=last.created_us, id__gte=last.id)
 
 
@@ -63,10 +70,10 @@ def cover(
     those with one of the ids. Without `states`, it takes those on which an action may run.
     """
     rows = messages(using)
-    repeated = rows.filter(period, is_repeated()).order_by("-created_us")
+    repeated = _newest_repeated(rows.filter(period))
     has_index = connections[using].vendor == "postgresql"
     if only_repeated and has_index:
-        covered = window.cover(repeated, "created_us")
+        covered = window.cover(repeated, "repeat_us")
         return replace(covered, condition=_among([repeated], limit=window.rows))
     newest = window.cover(rows.filter(period), "created_us")
     if not newest.is_partial:

@@ -189,7 +189,7 @@ def main():
     facts["effects"] = sorted(groups().values_list("name", flat=True))
     facts["records"] = records().filter(forget_at__lt=Now() + timedelta(days=30)).count()
     sum_up()
-    messages().update(due_us=0)
+    messages().update(due_us=0, ended_us=1)
     sweep()
     facts["rows after pruning"] = messages().count()
     records().update(forget_at=Now() - timedelta(seconds=1))

@@ -241,7 +241,9 @@ def test_lists_and_command_find_a_repeated_task_behind_newer_ones(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_statistics", [False, True])
-def test_filter_reads_no_ordinary_rows(shop, has_statistics):
+def test_filter_reads_no_ordinary_rows(shop, has_statistics, monkeypatch):
+    monkeypatch.setattr(windows, "WINDOW_ROWS", 20)
+    monkeypatch.setattr(listing, "PAGE_ROWS", 20)
     read = """
 SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables
 WHERE relname = 'concord_celery_message'"""
@@ -266,7 +268,7 @@ FROM generate_series(1, 20000) n""",
         assert sum(map(len, listing.repeated_pages(row_changes.messages("default")))) == 3
 
         cursor.execute(read)
-        assert cursor.fetchone()[0] - before < 20_000
+        assert cursor.fetchone()[0] - before < 1_000
         transaction.set_rollback(True)
 
 

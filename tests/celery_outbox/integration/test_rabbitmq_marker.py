@@ -2,7 +2,6 @@
 
 import json
 import secrets
-import time
 from contextlib import contextmanager, suppress
 
 import pytest
@@ -13,7 +12,7 @@ from kombu import Connection
 from coordination.celery_outbox.sweeper import broker_records
 from coordination.connections import celery_mailboxes, celery_markers
 from tests.support.queues.rabbitmq_store import node
-from tests.support.waiting import until
+from tests.support.waiting import pass_time, until
 
 __all__ = ["node"]
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -87,7 +86,7 @@ def test_marker_that_a_policy_removes_is_no_loss(broker, definition):
         for _ in range(2):  # as when the sweeper is stopped for longer than the policy allows
             assert not broker.has_lost()
             if "expires" in definition:
-                time.sleep(1)  # a look at the queue would postpone its expiry
+                pass_time(1)  # a look at the queue would postpone its expiry
             until(lambda: not broker.count(broker.marker))
         assert not any(broker.has_lost() for _ in range(30))
 

@@ -263,7 +263,7 @@ CREATE INDEX concord_celery_dropped ON concord_celery_message (node, reason, que
     WHERE state = 'discarded' AND reason IN ('purged', 'queue_limit');
 
 -- The tasks that were sent again or started twice; see celery_outbox/core/repeats.py.
-CREATE INDEX concord_celery_repeated ON concord_celery_message (node, created_us)
+CREATE INDEX concord_celery_repeated ON concord_celery_message (node, (created_us + 0))
     WHERE retained <> '' OR starts > 1 OR losses > 0 OR reason = 'operator'
         OR crashes > 0 AND state NOT IN ('lost', 'discarded');
 

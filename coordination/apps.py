@@ -41,7 +41,7 @@ class CoordinationConfig(AppConfig):
         from coordination.audit import groups
         from coordination.checks import startup
         from coordination.connections import fork_resets, hand_over_hooks  # noqa: F401
-        from coordination.connections.django_db import patches
+        from coordination.connections.django_db import application_name, patches
         from coordination.django_tasks import receivers  # noqa: F401
         from coordination.http import checks as http_checks  # noqa: F401
         from coordination.management import (
@@ -57,6 +57,7 @@ class CoordinationConfig(AppConfig):
         from coordination.transactions.block import listed_databases
 
         telemetry.install()
+        application_name.install()
         patches.import_first_in_shell(self.name)
         patches.override_allow_migrate(overrule_routers)
         dump_and_flush_hooks.install(self)

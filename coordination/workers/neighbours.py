@@ -42,7 +42,7 @@ def announce_until(stop: threading.Event, aliases: Iterable[str]) -> None:
             stop.wait(INTERVAL_S)
 
     if shared:
-        threading.Thread(target=run, name="announcer", daemon=True).start()
+        threading.Thread(target=run, name="concord-announcer", daemon=True).start()
 
 
 def announce(alias: str) -> None:

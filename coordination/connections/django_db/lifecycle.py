@@ -33,6 +33,7 @@ KEEP_S = 10.0
 
 _persistent: WeakSet[BaseDatabaseWrapper] = WeakSet()
 """During tests: the connections that CONN_MAX_AGE keeps open in Concord's threads."""
+_SEPARATE = "concord_is_separate"
 
 
 def close_old_connections() -> None:
@@ -154,10 +155,16 @@ def without_pool(using: str) -> BaseDatabaseWrapper:
     """
     connection = connections.create_connection(using)
     connection.settings_dict = settings_without_pool(connection)
+    vars(connection)[_SEPARATE] = True
     backend: Any = type(connection)
     if connection.vendor == "postgresql" and (unpooled := _unpooled(backend)) is not None:
         patches.set_backend_class(connection, unpooled)
     return connection
+
+
+def is_separate(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether `without_pool` has made this connection object."""
+    return _SEPARATE in vars(connection)
 
 
 def settings_without_pool(connection: BaseDatabaseWrapper) -> dict[str, Any]:

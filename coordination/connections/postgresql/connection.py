@@ -20,6 +20,7 @@ from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, TransactionStatu
 from coordination.connections import sqlstates
 from coordination.connections.database_errors import NO_ANSWER, ends_session
 from coordination.connections.django_db import isolation, lost_sessions
+from coordination.connections.django_db.application_name import NAME_TRANSACTION
 from coordination.connections.django_db.connecting import Host, one_line
 from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.errors import StatementError
@@ -182,7 +183,8 @@ class PostgreSQLConnection:
     ) -> None:
         pgconn, setup = self._pgconn, lost_sessions.end_if_due(self._alias)
         if self.behind_pooler:
-            setup.append(f"{lost_sessions.limit_lock_waits(left_ms)}, {MAKE_DURABLE}")
+            limit = lost_sessions.limit_lock_waits(left_ms)
+            setup.append(f"{limit}, {MAKE_DURABLE}, {NAME_TRANSACTION}")
         elif left_ms > DEADLINE_MS:
             setup.append(lost_sessions.limit_lock_waits(left_ms))
         setup += self._planner.setup_for(sql)

@@ -61,7 +61,11 @@ class RabbitMQConnection:
         self._connection = connection_class(
             **address.options,
             connect_timeout=connect_s,
-            client_properties={"product": "Concord", "information": f"process {os.getpid()}"},
+            client_properties={
+                "product": "Concord",
+                "connection_name": "concord",
+                "information": f"process {os.getpid()}",
+            },
             on_blocked=lambda _reason: self._set_blocked(blocked=True),
             on_unblocked=lambda: self._set_blocked(blocked=False),
             # The default of one second would close connections to a server that is only busy.

@@ -39,6 +39,8 @@ class Probe:
     messages: tuple[CheckMessage, ...] = ()
     """The problems that were found, as system check messages."""
     finding: ProbeFinding = ProbeFinding.PRESENT
+    parts: tuple[Probe, ...] = ()
+    """Further results of the same check, each of which gets its own line."""
 
 
 def failed_probe(name: str, cause: Cause, *, alias: str, error: str, check_id: str) -> Probe:

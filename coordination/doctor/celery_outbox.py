@@ -1,20 +1,29 @@
-"""Name the routes and brokers on which the Celery outbox gives less. None of them is a problem."""
+"""Say what the Celery outbox protects now, and name the routes and brokers that get less."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from contextlib import closing, suppress
-from functools import partial
+from contextlib import suppress
 from typing import Any, Final
 
 from coordination import conf
 from coordination.connections.celery_bindings import RouteObstacle
 from coordination.doctor import Probe, ProbeFinding
-from coordination.doctor.broker import CONNECT_S
+from coordination.supervisor import outbox_coverage
+from coordination.supervisor.outbox_coverage import CoverageFact, OutboxCoverage, Protection
 
+OUTBOX: Final = "celery outbox"
+QUEUE: Final = "celery queue"
+TRANSPORT: Final = "celery transport"
 ROUTES: Final = "celery routes"
 EVIDENCE: Final = "broker evidence"
 NAMES_MAX: Final = 5
 
+_FINDINGS: Final = {
+    Protection.PROTECTED: ProbeFinding.PRESENT,
+    Protection.UNPROTECTED: ProbeFinding.MISSING,
+    Protection.LIMITED: ProbeFinding.NOTE,
+    Protection.UNKNOWN: ProbeFinding.UNKNOWN,
+}
 _OBSTACLES: Final = {
     RouteObstacle.NO_QUEUE: "no queue that the app declares is certain to get them",
     RouteObstacle.SEVERAL_QUEUES: "the app's bindings lead to several queues",
@@ -25,23 +34,29 @@ _UNFOLLOWED: Final = (
     "These tasks commit with their transaction, and then end as handed_over. If the broker or a "
     "worker loses one, it is neither sent again nor shown as lost."
 )
-_WITHOUT_EVIDENCE: Final = (
-    "Up to 100 messages that vanish from a queue are therefore sent again once, which also undoes "
-    "a small purge behind Celery's back. More are held for an operator."
-)
 _OTHER_BROKER: Final = f"""\
 With CELERY_OUTBOX, it gets:
 - Tasks commit with their transaction, and are published after a crash or an outage.
 - @once, a record of each run, and Send again for a failed task.
 - If a worker dies, its task runs again with @once or acks_late, and is otherwise shown as lost.
 It does not get:
-- A sign that the broker has lost data. {_WITHOUT_EVIDENCE}
+- A sign that the broker has lost data. {outbox_coverage.WITHOUT_EVIDENCE}
 - A sure queue length. If the transport counts too few, waiting tasks seem to have vanished.
 - A confirm of each publish. A message counts as sent once the transport has returned.
 - A mark on redeliveries. A duplicate of an acks_late task that is running or has failed starts.
 - Workers' reports while the database is down. A running task may then be repeated or shown as lost.
 - A search for workers without Concord. A task that one takes from your queue may run twice.
 - Concord's Celery workers on demand. `concord run` starts them at once."""
+
+
+def probe_coverage() -> Probe:
+    """Say that the outbox is on. The parts are about the broker and each queue."""
+    return _coverage_probe(outbox_coverage.read())
+
+
+def unknown_coverage() -> Probe:
+    """Return what stands in for the result of `probe_coverage` if that has failed."""
+    return _coverage_probe(outbox_coverage.unknown("the check has failed or timed out"))
 
 
 def probe_routes(app: Any) -> Probe:
@@ -63,33 +78,28 @@ def probe_routes(app: Any) -> Probe:
     return _note(ROUTES, [heading, *lines, _UNFOLLOWED] if lines else [])
 
 
-def probe_evidence(app: Any) -> Probe:
-    """Say why a loss of the broker's data would not show. The detail is empty if it would.
-
-    For a broker other than Redis and RabbitMQ, list all that it gets and lacks, without any I/O.
-    """
-    from coordination.connections import celery_markers
-    from coordination.connections.celery_broker import Broker
-
+def probe_transport(app: Any) -> Probe:
+    """List what a broker other than Redis and RabbitMQ gets and lacks, without any I/O."""
     template = app.connection_for_write()
-    kind = template.get_transport_cls().driver_type
-    if kind not in ("redis", "amqp"):
-        heading = f"the transport {template.transport_cls!r} is neither Redis nor RabbitMQ"
-        return _note(EVIDENCE, [heading, _OTHER_BROKER])
-    if not conf.current().celery_outbox:
-        return _note(EVIDENCE, [])
-    name = celery_markers.name_for(conf.current().node)
-    with closing(Broker(template)) as broker:
-        marker = broker.read(partial(celery_markers.inspect, name=name), timeout_s=CONNECT_S)
-    if marker is not None and marker.evictions is not None:
-        return _note(EVIDENCE, [])
-    if marker is not None:
-        cause = "Redis refuses INFO, or leaves out maxmemory_policy."
-    else:
-        cause = f"RabbitMQ's user may not create the queue {name}."
-    return _note(
-        EVIDENCE, ["the broker can lose messages without a sign", cause, _WITHOUT_EVIDENCE]
-    )
+    if template.get_transport_cls().driver_type in ("redis", "amqp"):
+        return _note(TRANSPORT, [])
+    heading = f"the transport {template.transport_cls!r} is neither Redis nor RabbitMQ"
+    return _note(TRANSPORT, [heading, _OTHER_BROKER])
+
+
+def _coverage_probe(coverage: OutboxCoverage) -> Probe:
+    def part(name: str, fact: CoverageFact) -> Probe:
+        return Probe(name=name, answered=True, detail=fact.text, finding=_FINDINGS[fact.protection])
+
+    parts = [part(EVIDENCE, coverage.broker), *(part(QUEUE, fact) for fact in coverage.queues)]
+    patterns = conf.current().celery_outbox
+    tasks = "all tasks" if patterns == ("*",) else f"the tasks {', '.join(patterns)}"
+    # The setting alone protects nothing, so this line is no better than its parts.
+    findings = {each.finding for each in parts}
+    worst = (ProbeFinding.MISSING, ProbeFinding.UNKNOWN)
+    finding = next((each for each in worst if each in findings), ProbeFinding.PRESENT)
+    detail = f"is on, for {tasks}"
+    return Probe(name=OUTBOX, answered=True, detail=detail, finding=finding, parts=tuple(parts))
 
 
 def _routes(app: Any) -> Iterator[tuple[str, Mapping[str, Any]]]:

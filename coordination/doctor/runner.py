@@ -31,7 +31,7 @@ def probe_all(*, deadline_ms: int) -> list[Probe]:
 
     The results are in that order. A server that has not responded by the deadline is reported as
     unreachable. One more result follows for each store that other nodes use, or whose queues
-    ignore a setting, one for outdated processes, and notes on the limits of the Celery outbox.
+    ignore a setting, one for outdated processes, and those on the Celery outbox.
     """
     # System checks must not load the stores.
     from coordination.doctor import celery_outbox, outdated_processes, queue_options
@@ -40,15 +40,21 @@ def probe_all(*, deadline_ms: int) -> list[Probe]:
     for alias in conf.current().stores:
         optional[f"nodes {alias}"] = _bind(neighbours.probe, alias)
         optional[f"queues {alias}"] = _bind(queue_options.probe, alias)
+    if conf.current().celery_outbox:
+        optional[celery_outbox.OUTBOX] = celery_outbox.probe_coverage
     if (app := broker.app_to_probe()) is not None:
         if conf.current().celery_outbox:
             optional[celery_outbox.ROUTES] = _bind(celery_outbox.probe_routes, app)
-        optional[celery_outbox.EVIDENCE] = _bind(celery_outbox.probe_evidence, app)
-    probes = run_probes(_configured_probes() | optional, deadline_ms=deadline_ms)
-    # A store's own probe reports its failure.
-    return [
-        probe for probe in probes if probe.name not in optional or (probe.answered and probe.detail)
-    ]
+        optional[celery_outbox.TRANSPORT] = _bind(celery_outbox.probe_transport, app)
+    results: list[Probe] = []
+    for probe in run_probes(_configured_probes() | optional, deadline_ms=deadline_ms):
+        # A server's own probe reports its failure.
+        if probe.name not in optional or (probe.answered and probe.detail):
+            results += [probe, *probe.parts]
+        elif probe.name == celery_outbox.OUTBOX:
+            unknown = celery_outbox.unknown_coverage()
+            results += [unknown, *unknown.parts]
+    return results
 
 
 def run_probes(functions: Mapping[str, ProbeFunction], *, deadline_ms: int) -> list[Probe]:

@@ -1,6 +1,6 @@
 """Decides which background processes a project needs. The functions here are pure."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final
@@ -120,11 +120,16 @@ class RunPlan:
     """The skipped roles that the options or the settings do not call for."""
     standby_host: Role | None = None
     """The role whose process watches the queues of the waiting workers, if there are any."""
+    notes: tuple[str, ...] = ()
+    """What the processes do for the site's own Celery tasks."""
 
     def summarize(self) -> list[str]:
-        """Like `describe`, with one line for all unused roles."""
+        """Like `describe`, with one line for all waiting workers and one for all unused roles."""
+        started = tuple(each for each in self.processes if not each.waiting)
         mistakes = {name: why for name, why in self.skipped.items() if name not in self.unused}
-        lines = replace(self, skipped=mistakes).describe()
+        lines = replace(self, processes=started, skipped=mistakes).describe()
+        if waiting := ", ".join(each.name for each in self.processes if each.waiting):
+            lines.append(f"on demand: {waiting} (no process until a task for Concord arrives)")
         if self.unused:
             lines.append(f"unused roles: {', '.join(self.unused)} (--dry-run shows why)")
         return lines
@@ -134,7 +139,7 @@ class RunPlan:
         rows = [(each.name, f"{PURPOSES[each.role]}{each.detail}") for each in self.processes]
         rows += [(name, f"not started: {reason}") for name, reason in self.skipped.items()]
         width = max(len(name) for name, _ in rows)
-        return [f"{name:<{width}}  {text}" for name, text in rows]
+        return [*self.notes, *(f"{name:<{width}}  {text}" for name, text in rows)]
 
 
 def why_not_needed(role: Role, facts: ProjectFacts) -> str | None:
@@ -181,6 +186,11 @@ def has_role(process: ProcessStatus, role: Role, node: str) -> bool:
 def queues_of(role: Role, node: str) -> list[str]:
     """Return the names of the Celery queues that a worker with this role consumes."""
     return [f"{node}.{suffix}" for suffix in QUEUE_SUFFIXES[role]]
+
+
+def all_queues(node: str) -> set[str]:
+    """Return the names of the Celery queues of all roles."""
+    return {queue for role in QUEUE_SUFFIXES for queue in queues_of(role, node)}
 
 
 def plan(
@@ -237,7 +247,20 @@ def plan(
         skipped=skipped,
         unused=tuple(unused),
         standby_host=host if any(process.waiting for process in processes) else None,
+        notes=tuple(_notes(facts, unused, extra_queues)),
     )
+
+
+def _notes(
+    facts: ProjectFacts, unused: Collection[Role], extra_queues: Sequence[str]
+) -> Iterator[str]:
+    if facts.has_celery_outbox and Role.SWEEP in unused:
+        yield "The Celery outbox is on. It needs a sweeper, which this command does not start."
+    elif facts.has_celery_outbox:
+        yield "The Celery outbox is on. sweep will say when it is ready to notice a broker's loss."
+    consumed = (*queues_of(Role.CALL, facts.node), *extra_queues)
+    if facts.has_celery_app and Role.CALL not in unused and facts.default_queue not in consumed:
+        yield f"Your own tasks need your own worker, or --queues {facts.default_queue}."
 
 
 def _with_own_standby(process: ProcessSpec) -> ProcessSpec:
@@ -256,14 +279,12 @@ def _celery_worker(
     *,
     may_wait: bool,
 ) -> ProcessSpec:
-    queues, note = queues_of(role, facts.node), ""
+    queues = queues_of(role, facts.node)
     if role is Role.CALL:
         # Without an app of its own, the project has no other way to start a worker for its tasks.
         if facts.has_celery_tasks and not facts.has_celery_app:
             queues.append(facts.default_queue)
         queues += extra_queues
-        if facts.has_celery_app and facts.default_queue not in queues:
-            note = f". Your own tasks need your own worker, or --queues {facts.default_queue}"
     names = list(dict.fromkeys(queues))
     options = (f"--queues={','.join(names)}", f"--concurrency={size}")
     # A worker of the project's own queues must answer the project's pings.
@@ -273,7 +294,7 @@ def _celery_worker(
         name=role,
         role=role,
         arguments=("worker", *options, f"--hostname={name}"),
-        detail=f"{start} (queues: {', '.join(names)}; concurrency {size}){note}",
+        detail=f"{start} (queues: {', '.join(names)}; concurrency {size})",
         waiting=WaitingWorker(name=name, queues=tuple(names), slots=size) if waits else None,
     )
 

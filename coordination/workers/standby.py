@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, Final
 from weakref import WeakSet
 
+from coordination import conf
 from coordination.celery_support.backlog import count_messages
 from coordination.connections import celery_control
 from coordination.connections.celery_broker import Broker
@@ -178,9 +179,16 @@ class WorkerStandby:
         self._declared_on.add(connection)
         if not self._has_announced:
             self._has_announced = True
-            for worker in workers:
-                print(f"{worker.name} is ready for tasks, on demand", flush=True)
+            self._announce(workers)
         return counts
+
+    def _announce(self, workers: list[WaitingWorker]) -> None:
+        # A site that only uses the outbox would take these lines to be about its own tasks.
+        settings = conf.current()
+        if settings.celery_outbox and not (settings.participants or settings.peers):
+            return
+        for worker in workers:
+            print(f"{worker.name} is ready for tasks, on demand", flush=True)
 
     def _queue(self, name: str) -> Any:
         """Return the queue as its worker will declare it, without adding it to the app."""
@@ -222,6 +230,7 @@ class WorkerStandby:
             queues=worker.queues,
             slots=worker.slots,
             claims_messages=True,
+            is_on_standby=True,
         )
 
 

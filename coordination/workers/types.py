@@ -107,6 +107,8 @@ class ProcessStatus:
     """Whether this Celery worker records the messages of CELERY_OUTBOX that it runs."""
     announces_queues: bool = False
     """Whether it also writes its own rows of `concord_celery_worker`."""
+    is_on_standby: bool = False
+    """Whether this Celery worker has not started, so that its standby has sent the report."""
     is_outdated: bool = False
     """Whether the sender runs a release before 0.7, which must not run beside this one."""
 

@@ -10,6 +10,7 @@ from kombu import Exchange, Queue
 from kombu.common import Broadcast
 
 from coordination.doctor import celery_outbox, report
+from coordination.supervisor import outbox_coverage
 from tests.support.celery_outbox.site import celery_site
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.rabbitmq_node import Node
@@ -29,6 +30,10 @@ def create_app(url="amqp://unused.invalid", **configuration):
     app = Celery("shop", broker=url, set_as_current=False)
     app.conf.update(configuration)
     return app
+
+
+def evidence(app):
+    return outbox_coverage.read_broker(app, watch=None).text
 
 
 def test_each_unfollowed_route_is_named_with_its_tasks():
@@ -91,15 +96,15 @@ def test_followed_routes_get_no_note_unless_the_protocol_is_1():
 def test_redis_without_info_is_named(tmp_path, options, is_hidden):
     server = OwnRedis(tmp_path, *options)
     try:
-        detail = celery_outbox.probe_evidence(create_app(server.url)).detail
+        detail = evidence(create_app(server.url))
     finally:
         server.kill()
 
-    assert "Redis refuses INFO" in detail if is_hidden else detail == ""
+    assert ("Redis refuses INFO" if is_hidden else "no sweeper") in detail
 
 
 def test_another_kind_of_broker_is_told_what_it_gets_and_what_not():
-    detail = celery_outbox.probe_evidence(create_app("memory://")).detail
+    detail = celery_outbox.probe_transport(create_app("memory://")).detail
 
     gets, _, lacks = detail.partition("It does not get")
     assert "'memory' is neither Redis nor RabbitMQ" in gets
@@ -115,13 +120,13 @@ def test_command_names_another_kind_of_broker_before_the_outbox_is_on(tmp_path):
     doctor = project.manage("concord", "doctor")
 
     assert doctor.returncode == 0, doctor.stdout
-    assert re.search("note +broker evidence +the transport 'memory'", doctor.stdout)
+    assert re.search("note +celery transport +the transport 'memory'", doctor.stdout)
 
 
 def test_redis_and_rabbitmq_have_no_note_without_the_outbox(settings):
     settings.COORDINATION = settings.COORDINATION | {"CELERY_OUTBOX": False}
 
-    assert celery_outbox.probe_evidence(create_app()).detail == ""
+    assert celery_outbox.probe_transport(create_app()).detail == ""
 
 
 @pytest.mark.slow
@@ -158,10 +163,10 @@ def test_rabbitmq_user_who_may_not_create_the_marker_is_named(servers, rabbitmq_
     node.control("add_vhost", name)
     try:
         node.control("set_permissions", "-p", name, "concord", "^celery", ".*", ".*")
-        assert "may not create the queue concord." in celery_outbox.probe_evidence(app).detail
+        assert "may not create the queue concord." in evidence(app)
 
         node.control("set_permissions", "-p", name, "concord", ".*", ".*", ".*")
-        assert celery_outbox.probe_evidence(app).detail == ""
+        assert "no sweeper" in evidence(app)
     finally:
         node.control("delete_vhost", name)
 
@@ -174,5 +179,6 @@ def test_command_reports_a_note_and_succeeds(request):
         assert doctor.popen.wait(60) == 0, doctor.log()
         servers = json.loads(doctor.log())["servers"]
 
-    (note,) = (each for each in servers if each["finding"] == "note")
+    (note,) = (each for each in servers if each["name"] == "celery routes")
+    assert note["finding"] == "note"
     assert "the exchange 'everyone'" in note["detail"]

@@ -80,7 +80,8 @@ def test_celery_module_is_found_although_the_project_does_not_import_it(tmp_path
 
     done = project.manage("concord", "run", "--dry-run")
 
-    assert "(queues: orders.call; concurrency 2). Your own tasks" in done.stdout, done.stderr
+    assert "(queues: orders.call; concurrency 2)" in done.stdout, done.stderr
+    assert "Your own tasks need your own worker" in done.stdout
 
 
 def two_apps(*, first: dict[str, object], created_in: str) -> dict[str, str]:

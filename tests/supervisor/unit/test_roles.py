@@ -75,6 +75,19 @@ def test_waiting_workers_watch_their_own_queues_only_if_no_other_role_can():
     assert not any(each.waiting for each in chosen.processes)
 
 
+def test_first_lines_name_the_outbox_and_not_the_work_of_waiting_workers():
+    facts = replace(BROKER, has_celery_app=True, has_celery_outbox=True)
+
+    lines = plan(facts, instance="x").summarize()
+    without_sweeper = plan(facts, instance="x", excluded=[Role.SWEEP]).summarize()
+
+    assert lines[0].startswith("The Celery outbox is on. sweep will say")
+    assert "on demand: prepare, finish, call (no process" in lines[-2]
+    assert not any(word in " ".join(lines) for word in ("participants", "branches", "Celery API"))
+    assert "this command does not start" in without_sweeper[0]
+    assert "outbox is on" not in " ".join(plan(BROKER, instance="x").summarize())
+
+
 def test_task_backend_that_allows_any_queue_is_skipped_with_the_fix():
     chosen = plan(replace(SQLITE, task_queues={"default": []}), instance="x")
 
@@ -137,7 +150,8 @@ def test_roles_and_sizes_are_read_as_people_type_them(capsys):
 
     lines = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
     assert lines["prepare"].endswith("(queues: bank.prepare; concurrency 8)")
-    assert "(queues: bank.call; concurrency 3). Your own tasks need" in lines["call"]
+    assert lines["call"].endswith("(queues: bank.call; concurrency 3)")
+    assert lines["Your"].startswith("own tasks need your own worker")
     assert "not started" not in lines["sweep"]
     assert lines["observe"] == "not started: not in --only"
 

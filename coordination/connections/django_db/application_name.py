@@ -50,12 +50,14 @@ def _name_if_own(*, connection: Any, **_: Any) -> None:
     # The server has reported the name, so a session that has one costs no round trip.
     if raw.info.parameter_status("application_name") or seems_pooled(raw):
         return
-    was_idle = raw.info.transaction_status == TransactionStatus.IDLE
+    would_begin = not raw.autocommit and raw.info.transaction_status == TransactionStatus.IDLE
     # Not through Django's cursor, whose statements the site's wrappers and tests count.
     with connection.wrap_database_errors:
+        if would_begin:
+            raw.autocommit = True
         raw.execute(_NAME_SESSION.format(pid=raw.info.backend_pid), prepare=False)
-        if was_idle and not raw.autocommit:
-            raw.commit()
+        if would_begin:
+            raw.autocommit = False
 
 
 def _is_own(connection: Any) -> bool:

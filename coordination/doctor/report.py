@@ -12,6 +12,7 @@ from coordination.doctor import Probe, ProbeFinding
 from coordination.doctor.health_messages import check_id
 from coordination.health.rules.text_parts import DOCTOR_COMMAND
 from coordination.health.types import Health, HealthStatus, Problem
+from coordination.kernel.text_sanitizer import printable
 
 _INDENT: Final = " " * 6
 _FINDING_LABELS: Final = {
@@ -53,7 +54,7 @@ def as_text(findings: DoctorFindings) -> str:
     width = max(map(len, names), default=0)
     lines = [
         f"{_FINDING_LABELS[probe.finding] if probe.answered else 'BAD '}  {name:<{width}}  "
-        + probe.detail.replace("\n", f"\n{_INDENT}")
+        + f"\n{_INDENT}".join(map(printable, probe.detail.split("\n")))
         for name, probe in zip(names, findings.probes, strict=True)
     ]
     for message in findings.messages:
@@ -64,7 +65,7 @@ def as_text(findings: DoctorFindings) -> str:
         lines.append(f"Health: {health.status}")
         notices = [each for each in health.notices if not conf.is_silenced(check_id(each) or "")]
         for problem in (*health.problems, *notices):
-            lines += _problem_lines(problem)
+            lines += map(printable, _problem_lines(problem))
     lines.append(_summary(findings))
     return "\n".join(lines) + "\n"
 

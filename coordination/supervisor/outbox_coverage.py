@@ -12,7 +12,12 @@ from typing import Any, Final
 from coordination import conf
 from coordination.celery_outbox import queue_workers
 from coordination.celery_outbox.core import loss_rules
-from coordination.celery_outbox.core.loss_rules import LEASE_US, WORKER_RETENTION_US, QueueWorker
+from coordination.celery_outbox.core.loss_rules import (
+    LEASE_US,
+    WORKER_RETENTION_US,
+    QueueWorker,
+    RecordKind,
+)
 from coordination.celery_outbox.operator import sweeper_presence
 from coordination.celery_outbox.sweeper import broker_records, surroundings
 from coordination.celery_support import application
@@ -40,7 +45,6 @@ _TOKEN: Final = re.compile(r"(?<=\d):[0-9a-f]{8}$")
 """The random end of a worker's name, after its host name and process id."""
 _OF_ONE_WORKER: Final = re.compile(r"\.([0-9a-f]{8}-[0-9a-f-]{27}|dq2)$")
 """The end of a broadcast's or `worker_direct`'s queue, whose name changes with the worker."""
-_INCIDENT: Final = re.compile(r":\d+:[0-9a-f]{8}:[^:]+$")
 
 
 class Protection(StrEnum):
@@ -195,12 +199,7 @@ def describe_queues(
 
 def _covering_workers(workers: Sequence[QueueWorker], now_us: int) -> list[str]:
     alive = (each for each in workers if loss_rules.has_worker([each], now_us=now_us))
-    return sorted({_TOKEN.sub("", each.name) for each in alive if _is_process(each)})
-
-
-def _is_process(worker: QueueWorker) -> bool:
-    """Return False for the record of a broken connection, whose name extends its worker's."""
-    return _INCIDENT.search(worker.name) is None
+    return sorted({_TOKEN.sub("", each.name) for each in alive if each.kind is RecordKind.WORKER})
 
 
 def _listed(names: Sequence[str]) -> str:

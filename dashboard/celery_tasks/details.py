@@ -14,6 +14,7 @@ from coordination.celery_outbox.operator.arguments import (
 from coordination.celery_outbox.operator.failures import error_line_of, shown_traceback
 from coordination.celery_outbox.row_changes import messages
 from coordination.celery_outbox.tables import CeleryMessage
+from coordination.kernel.text_sanitizer import unstorable_reason
 from coordination.security.tracebacks import ERROR_CHARS_MAX, redact_traceback
 
 from ..event_log.failures import FailureRow
@@ -113,7 +114,7 @@ def find_celery_task(task_id: str) -> CeleryTaskDetail:
         stored = messages(using).filter(task_id=task_id).defer("payload", "failure")
         return [CeleryMessageRow.of(each, using) for each in stored]
 
-    if not task_id.isprintable():
+    if unstorable_reason(task_id):
         return CeleryTaskDetail([], has_more=False, unreadable=[])
     results = read_each(read)
     rows = [row for found in results.found.values() for row in found]

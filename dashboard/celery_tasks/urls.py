@@ -1,6 +1,6 @@
 """The routes of the pages for Celery tasks."""
 
-from django.urls import path
+from django.urls import path, re_path
 
 from . import action_views, views
 
@@ -12,6 +12,7 @@ urlpatterns = [
     path(
         "celery-tasks/confirm-discard", action_views.confirm_discard, name="tasks-confirm-discard"
     ),
-    path("celery-tasks/<path:task_id>/", views.celery_task_detail, name="celery-task"),
+    # Unlike the converter `path`, this matches an id with a line break.
+    re_path(r"^celery-tasks/(?P<task_id>[\s\S]+)/$", views.celery_task_detail, name="celery-task"),
     path("celery-summary/", views.celery_summary, name="celery-summary"),
 ]

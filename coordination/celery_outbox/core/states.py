@@ -43,7 +43,7 @@ UNFINISHED: Final = (CeleryState.SAVED, CeleryState.SENT, CeleryState.RUNNING)
 AWAITING_OPERATOR: Final = (CeleryState.LOST, CeleryState.HELD)
 """These are never pruned. They keep their payload, but see `secret_removal`."""
 ENDED: Final = tuple(each for each in CeleryState if each not in UNFINISHED + AWAITING_OPERATOR)
-"""Of these, only a failed row keeps its payload."""
+"""Of these, only a failed or repeated row keeps its payload."""
 WITH_ERROR: Final = (CeleryState.FAILED, CeleryState.RETRIED)
 """These keep their traceback for CELERY_FAILED_TTL."""
 DISCARDABLE: Final = (CeleryState.SAVED, CeleryState.SENT, *AWAITING_OPERATOR)

@@ -12,7 +12,6 @@ from coordination.celery_outbox.core.states import (
     DISCARDABLE,
     ENDED,
     UNFINISHED,
-    WITH_ERROR,
     CeleryState,
 )
 
@@ -77,9 +76,8 @@ class MessageEvent(Enum):
     """No sweeper watches the broker for which the row was made."""
     REPORT_DISCARD = auto()
     """Celery learns that an operator has discarded the task."""
-    FORGET_FAILURE = auto()
-    """CELERY_FAILED_TTL is over, but a copy of the message may still arrive."""
     PRUNE = auto()
+    """While a copy of the message may still arrive, the row only loses its arguments and error."""
 
     SEND_AGAIN = auto()
     SUPERSEDE = auto()
@@ -167,7 +165,6 @@ TRANSITIONS: Final[Mapping[MessageEvent, MessageTransition]] = {
     MessageEvent.CONFIRM_DROP: _move([_SENT], _DISCARDED),
     MessageEvent.HOLD_FOREIGN: _move([_SAVED, _SENT], _HELD),
     MessageEvent.REPORT_DISCARD: _move([_DISCARDED], _DISCARDED),
-    MessageEvent.FORGET_FAILURE: _move(WITH_ERROR, *WITH_ERROR),
     MessageEvent.PRUNE: _move(ENDED),
     # An operator.
     MessageEvent.SEND_AGAIN: _move(AWAITING_OPERATOR, _SAVED),

@@ -23,14 +23,14 @@ from coordination.celery_outbox.operator.labels import FILTER_LABELS, STATE_LABE
 from coordination.celery_outbox.operator.shown_states import in_states, shown_state
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.django_db.introspection import writable_aliases
-from coordination.kernel.timestamps import from_us
+from coordination.kernel.timestamps import nearest_datetime
 from coordination.translatable import Text
 
 _ARGUMENT_CHARS: Final = 60
 
 
 def _time(column: str) -> Callable[[Any], object]:
-    return lambda row: from_us(at_us) if (at_us := getattr(row, column)) else None
+    return lambda row: nearest_datetime(at_us) if (at_us := getattr(row, column)) else None
 
 
 def _argument(name: str) -> Callable[[Any], object]:

@@ -10,7 +10,7 @@ from django.db import connections
 from coordination import conf
 from coordination.celery_outbox.core.loss_rules import NEVER
 from coordination.celery_outbox.core.run_tallies import Period, RunTally
-from coordination.celery_outbox.core.states import WITH_ERROR, CeleryState
+from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.operator.samples import by_due
 from coordination.celery_outbox.row_sql import COPY_US, TABLE, UNREPORTED_US
 
@@ -138,7 +138,7 @@ class EndedRuns:
             settings = conf.current()
             ttl_us = settings.op_id_ttl_ms * 1000
             candidates = [ttl_us, max(ttl_us, COPY_US)]
-            if state in WITH_ERROR and settings.celery_failed_ttl_ms:
+            if settings.celery_failed_ttl_ms:  # a repeated run of any state is kept as long
                 candidates.append(settings.celery_failed_ttl_ms * 1000)
             rows = by_due(self.using, state).values_list("due_us", "ended_us")
             later = rows.filter(due_us__gt=self.now_us + ttl_us + _SLACK_US)

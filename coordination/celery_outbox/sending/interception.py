@@ -122,7 +122,8 @@ def _note_lock(task: CalledTask, options: Mapping[str, Any]) -> None:
 
 def _note_successors(task: OutgoingTask, options: Mapping[str, Any]) -> None:
     """Let a discard cancel the rest of a chain, although it may not decode the body."""
-    if task.message.content_type != "application/json" and (
+    is_json = task.message.content_type == "application/json"
+    if (not is_json or "compression" in task.message.headers) and (
         calls := [(call.name, call.task_id) for call in celery_calls.successors(options)]
     ):
         task.add_header(celery_calls.SUCCESSORS_HEADER, value=calls)

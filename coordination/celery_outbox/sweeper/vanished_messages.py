@@ -54,9 +54,6 @@ _MAY_BE_A_STRANGERS: Final = (
     *(SweepReason.EVICTED, SweepReason.BROKER_HIDDEN),
 )
 
-_empty_us: Final[dict[tuple[str, str], int]] = {}
-"""When each queue was last seen empty, by the clock of each database."""
-
 
 class QueueCheck:
     """One check of one queue. A message counts as gone only after two, a lease apart."""
@@ -74,6 +71,7 @@ class QueueCheck:
         self._queue = queue
         self._priorities = priorities
         self._depth = seen.depths[queue]
+        self._empty_us = seen.empty_us.get(queue, 0)
         self._now_us = now_us
         self._evidence = QueueEvidence(
             workers=seen.workers.get(queue, []),
@@ -84,8 +82,6 @@ class QueueCheck:
 
     def run(self) -> None:
         """Settle the messages that are gone for the second time, and mark those that are new."""
-        if not self._depth:
-            _empty_us[self._rows.using, self._queue] = self._now_us
         gone = [message for priority in self._priorities for message in self._gone(priority)]
         ids_by_verdict = defaultdict(list)
         for id_, verdict in self._decide(gone).items() if gone else ():
@@ -132,8 +128,7 @@ class QueueCheck:
             return NEVER
         overtaken_us = self._rows.last_started_us(self._queue, priority) - OVERTAKEN_US
         # After a loss, the messages that are sent again must not delay the others.
-        empty_us = _empty_us.get((self._rows.using, self._queue), 0)
-        before_us = max(overtaken_us, min(empty_us, self._evidence.broker.loss_us + LEASE_US))
+        before_us = max(overtaken_us, min(self._empty_us, self._evidence.broker.loss_us + LEASE_US))
         if self._evidence.is_served or self._depth >= COUNT_MAX:
             return before_us
         # No worker records any start, but the queue can hold only the newest messages.

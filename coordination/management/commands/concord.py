@@ -20,6 +20,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from coordination import conf
 from coordination.celery_support import application
 from coordination.connections.database_errors import DATABASE_ERRORS
+from coordination.connections.django_db import application_name
 from coordination.connections.django_db.lifecycle import return_pooled_connections
 from coordination.exceptions import CoordinationError
 from coordination.kernel.settings.parser import missing_node
@@ -31,6 +32,8 @@ from coordination.supervisor.roles import STANDBY_HOSTS
 from coordination.workers.standby_board import StandbyBoard
 
 EXIT_COULD_NOT_RUN = 2
+_TASK_RUNNERS = ("consume", "run-tasks", "worker")
+"""The subcommands in which Django's connections are those of the site's own code."""
 _BROKER_USERS = ("run", "sweep", "worker")
 """The subcommands that send to this node's Celery queues, or consume them."""
 
@@ -74,6 +77,7 @@ class Command(BaseCommand):
     def run_from_argv(self, argv: list[str]) -> None:
         """Run the command line, without importing the other subcommands and their stores."""
         self._named = frozenset(argv[2:]).intersection(subcommand_names())
+        application_name.set_own_process(is_own=self._named.isdisjoint(_TASK_RUNNERS))
         exit_handlers.share_with_children()
         super().run_from_argv(argv)
 

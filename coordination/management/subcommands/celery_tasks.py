@@ -27,6 +27,7 @@ from coordination.connections.django_db.connecting import one_line
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.timestamps import from_us
 from coordination.management.command_origin import command_origin
+from coordination.management.output import write_lines, write_table
 
 _STATES: Final = {
     "lost": (CeleryState.LOST,),
@@ -124,7 +125,7 @@ def handle(options: Mapping[str, Any]) -> int:
     if options["json"]:
         sys.stdout.write(json.dumps(_as_json(tasks, outcome, list(errors)), indent=2) + "\n")
     elif outcome is not None:
-        sys.stdout.write(f"{_describe(options['action'], outcome)}\n")
+        write_lines(_describe(options["action"], outcome))
     if outcome is not None and outcome.error is not None:
         raise CommandError(f"{outcome.error} Run the command again.", returncode=2)
     _require_all_databases(errors)
@@ -240,12 +241,10 @@ def _count(count: int) -> str:
 
 
 def _write_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    if not rows:
-        sys.stdout.write("No task matches.\n")
-        return
-    widths = [max(map(len, column)) for column in zip(header, *rows, strict=True)]
-    for row in (header, *rows):
-        sys.stdout.write("  ".join(map(str.ljust, row, widths, strict=True)).rstrip() + "\n")
+    if rows:
+        write_table([header, *rows])
+    else:
+        write_lines("No task matches.")
 
 
 def _describe(action: Action, outcome: BulkOutcome) -> str:

@@ -177,7 +177,10 @@ def _make_loops(
     if (plan := visits.current()).servers:
         loops["other databases"] = lambda stop: DatabaseVisitor(plan, jobs, stop).run()
     if conf.current().celery_outbox:
+        from coordination.supervisor import outbox_coverage  # which imports Celery
+
         loops["Celery's broker"] = celery_outbox.watch_broker
+        loops["Celery's coverage"] = outbox_coverage.report_start
     if sweeper_presence.is_needed():
         loops["presence"] = sweeper_presence.report_until
     for task_job in _task_jobs(pollers):

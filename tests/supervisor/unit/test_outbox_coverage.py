@@ -5,8 +5,13 @@ from celery import Celery
 from kombu import Queue
 from kombu.common import Broadcast
 
-from coordination.celery_outbox.core.loss_rules import LEASE_US, WORKER_RETENTION_US, QueueWorker
-from coordination.connections.celery_markers import BrokerMarker
+from coordination.celery_outbox.core.loss_rules import (
+    LEASE_US,
+    WORKER_RETENTION_US,
+    QueueWorker,
+    RecordKind,
+)
+from coordination.connections.celery_markers import BrokerMarker, MarkerState
 from coordination.supervisor import outbox_coverage
 from coordination.supervisor.outbox_coverage import BrokerWatch, Protection
 
@@ -32,7 +37,7 @@ def describe(*, declared=("mail",), **workers):
         ({}, {"ago_us": LEASE_US + 1}, Protection.UNPROTECTED),
         ({}, None, Protection.UNPROTECTED),
         ({"server_id": ""}, {"server_id": ""}, Protection.UNPROTECTED),
-        ({"is_present": False}, {}, Protection.UNPROTECTED),
+        ({"state": MarkerState.LOST}, {}, Protection.UNPROTECTED),
         ({"server_id": "restarted"}, {}, Protection.UNPROTECTED),
         ({"evictions": None}, {}, Protection.LIMITED),
         (None, {}, Protection.LIMITED),
@@ -40,7 +45,8 @@ def describe(*, declared=("mail",), **workers):
 )
 def test_loss_is_noticed_only_with_a_marker_and_a_recent_check(marker, watch, protection):
     if marker is not None:
-        marker = BrokerMarker(**{"is_present": True, "server_id": "a", "evictions": 0} | marker)
+        intact = {"state": MarkerState.PRESENT, "server_id": "a", "evictions": 0}
+        marker = BrokerMarker(**intact | marker)
     if watch is not None:
         watch = BrokerWatch(**{"ago_us": 0, "server_id": "a"} | watch)
 
@@ -63,9 +69,9 @@ def test_only_live_claiming_workers_are_named():
     assert fact.text == "the queue 'mail' is covered by 'busy@web2:42', 'celery@web1:41'"
 
 
-@pytest.mark.parametrize("suffix", ["3", "-1", "poll"])
-def test_record_of_a_broken_connection_covers_nothing(suffix):
-    (fact,) = describe(mail=[worker(f"{NAME}:{suffix}", is_receiving=False)])
+@pytest.mark.parametrize("kind", [RecordKind.LOST_CONNECTION, RecordKind.LATE_POLL])
+def test_record_of_a_broken_connection_covers_nothing(kind):
+    (fact,) = describe(mail=[worker(kind=kind, is_receiving=False)])
 
     assert fact.protection is Protection.UNPROTECTED
 

@@ -23,7 +23,6 @@ from coordination.celery_outbox.sweeper import (
     job,
     saved_rows,
     sweep_states,
-    vanished_messages,
 )
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections import celery_consumers
@@ -157,7 +156,6 @@ def numbered(count, prefix="task"):
 @pytest.fixture
 def clocks(shop, monkeypatch):
     monkeypatch.setattr(sweep_states, "_by_alias", {})
-    monkeypatch.setattr(vanished_messages, "_empty_us", {})
     monkeypatch.setattr(celery_consumers, "REPLY_S", 0.01)
     monkeypatch.setattr(portable_sql, "DEADLINE_MS", round(GENEROUS_S * 1000))
     # A test can then assert that a row has not changed, without waiting.

@@ -18,7 +18,7 @@ _ADDRESS: Final = re.compile(r"[0-9a-f]{32}")
 def send(app: Any, address: str) -> None:
     """Report that an address leads to the app's broker. Raises as `Broker` does."""
     put = partial(celery_mailboxes.put, name=_mailbox(), value=address)
-    broker_of(app).read(put, timeout_s=TIMEOUT_S)
+    broker_of(app).write(put)
 
 
 def receive(app: Any, learn: Callable[[str], None]) -> None:

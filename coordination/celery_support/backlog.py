@@ -10,6 +10,7 @@ from typing import Any, Final
 from celery import current_app
 
 from coordination.celery_support import routing
+from coordination.connections import celery_queues
 from coordination.connections.celery_broker import broker_of
 
 logger = logging.getLogger(__name__)
@@ -32,16 +33,6 @@ def backlog(names: Iterable[str]) -> dict[str, int] | None:
 
 
 def count_messages(connection: Any, names: Iterable[str], if_missing: int = 0) -> dict[str, int]:
-    """Return the length of each queue on a kombu connection."""
-    counts = {}
-    channel = connection.default_channel
-    # On Redis, declaring writes nothing, and kombu's passive form ignores `global_keyprefix`.
-    passive = connection.transport.driver_type != "redis"
-    for name in names:
-        try:
-            counts[name] = channel.queue_declare(queue=name, passive=passive).message_count
-        except connection.channel_errors as error:
-            if str(error.reply_code) != "404":
-                raise  # a locked or forbidden queue must not be reported as empty
-            counts[name] = if_missing
-    return counts
+    """Return the length of each queue on a kombu connection. Raises if one cannot be read."""
+    counts = {name: celery_queues.count(connection, name) for name in names}
+    return {name: if_missing if found is None else found for name, found in counts.items()}

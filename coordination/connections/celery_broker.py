@@ -13,7 +13,7 @@ from contextvars import ContextVar, copy_context
 from functools import cache, partial
 from typing import Any, Final, NamedTuple, cast
 
-from amqp.exceptions import MessageNacked
+from amqp.exceptions import MessageNacked, NotFound
 from kombu import Connection, Producer, compression, serialization
 
 from coordination import runtime
@@ -261,6 +261,8 @@ class _Session:
         except MessageNacked as error:
             # Keep the connection: a full quorum queue accepts a new channel's first message.
             nack = celery_refusals.of_nack(error, message.options)
+            if isinstance(nack, FinalRefusal) and (outage := self._queue_outage(message)):
+                return [_translate(outage, _SERVER, may_have_arrived=True)]
             return [_translate(nack, _SERVER, may_have_arrived=bool(writes))]
         except Exception as error:
             if (refusal := self._refusal(error, message)) is None:
@@ -268,6 +270,16 @@ class _Session:
             call.writes = writes
             raise refusal from None  # py-amqp's error may quote a header
         return [None]
+
+    def _queue_outage(self, message: BrokerMessage) -> Exception | None:
+        """Return the error of a message's queue if its node is down, which also causes a nack."""
+        self.connection.declared_entities.clear()
+        try:
+            self._declare(message)
+        except self.connection.channel_errors as error:
+            self.is_stale = True
+            return error if isinstance(error, NotFound) else None
+        return None
 
     def _refusal(self, error: Exception, message: BrokerMessage) -> Exception | None:
         """Return the refusal behind a failed publish, or None unless the message is the cause."""
@@ -396,6 +408,11 @@ class Broker:
         """Return the result of `query` on a kombu connection. Raises StoreUnavailable."""
         call = BoundedCall(_SERVER, timeout_s)
         return self._run(call, lambda session: query(session.connection))
+
+    def write[T](self, command: Callable[[Any], T]) -> T:
+        """Like `read`, for a command that publishes, which an alarm of RabbitMQ would block."""
+        self._require_unblocked()
+        return self.read(command, timeout_s=TIMEOUT_S)
 
     def publish(self, body: Any, *, mandatory: bool, **options: Any) -> None:
         """Publish a message, and return once the broker has confirmed it.

@@ -3,11 +3,13 @@
 import json
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from amqp.exceptions import MessageNacked
 from kombu import Producer
 
+from coordination.connections.celery_queues import declare, unless_forbidden
 from coordination.runtime import clock
 
 DRAIN_S: Final = 1.0
@@ -16,9 +18,7 @@ DRAIN_S: Final = 1.0
 def put(connection: Any, *, name: str, value: object) -> None:
     """Add a value through a kombu connection, if this broker can have the queue."""
     if declare(connection, name) is not None:
-        Producer(connection.default_channel).publish(
-            json.dumps(value), routing_key=name, delivery_mode=2
-        )
+        unless_forbidden(connection, partial(_publish, connection, name, value))
 
 
 def drain(connection: Any, *, name: str, handle: Callable[[Any], None]) -> bool:
@@ -27,7 +27,7 @@ def drain(connection: Any, *, name: str, handle: Callable[[Any], None]) -> bool:
         return True
     channel = connection.default_channel
     until = clock.monotonic() + DRAIN_S
-    while (message := channel.basic_get(name)) is not None:
+    while (message := unless_forbidden(connection, partial(channel.basic_get, name))) is not None:
         value = None
         with suppress(ValueError):
             value = json.loads(message.body)
@@ -42,26 +42,17 @@ def drain(connection: Any, *, name: str, handle: Callable[[Any], None]) -> bool:
     return True
 
 
+def _publish(connection: Any, name: str, value: object) -> None:
+    producer = Producer(connection.default_channel)
+    producer.publish(json.dumps(value), routing_key=name, delivery_mode=2)
+
+
 def _give_back(connection: Any, name: str, message: Any, value: object) -> None:
     """Return a value to its queue. A quorum queue drops a message that is rejected too often."""
     channel = connection.default_channel
     if connection.transport.driver_type == "amqp":
         with suppress(MessageNacked):
-            put(connection, name=name, value=value)
+            _publish(connection, name, value)
             channel.basic_ack(message.delivery_tag)
             return
     channel.basic_reject(message.delivery_tag, requeue=True)
-
-
-def declare(connection: Any, name: str) -> int | None:
-    """Declare a queue, and return its number of messages, or None if this broker cannot have it."""
-    kind = connection.transport.driver_type
-    if kind not in ("amqp", "redis"):
-        return None
-    channel = connection.default_channel
-    try:
-        return int(channel.queue_declare(queue=name, durable=True, auto_delete=False).message_count)
-    except connection.channel_errors:
-        if kind == "amqp":  # the user may not create this queue
-            return None
-        raise

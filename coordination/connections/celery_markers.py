@@ -10,13 +10,15 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import partial
 from typing import Any, Final
 
-from amqp.exceptions import MessageNacked, NotFound
+from amqp.exceptions import MessageNacked
 from kombu import Producer
 from redis import ResponseError
 
-from coordination.connections.celery_mailboxes import declare
+from coordination.connections import celery_queues
+from coordination.connections.celery_queues import declare
 
 RECHECK_S: Final = 0.5
 """Two queues do not apply a policy in the same instant, so a difference must last this long."""
@@ -72,12 +74,16 @@ def inspect(connection: Any, *, name: str) -> BrokerMarker | None:
         )
 
 
-def plant(connection: Any, *, name: str) -> None:
-    """Publish the marker. It is transient, so that RabbitMQ's restart removes it."""
+def plant(connection: Any, *, name: str) -> bool:
+    """Publish the marker. Return False if RabbitMQ's user may not do that."""
+    return bool(celery_queues.unless_forbidden(connection, partial(_plant, connection, name)))
+
+
+def _plant(connection: Any, name: str) -> bool:
     declare(connection, name)
-    _publish(connection, name, _TRANSIENT)
+    _publish(connection, name, _TRANSIENT)  # so that RabbitMQ's restart removes it
     if connection.transport.driver_type != "amqp":
-        return
+        return True
     channel, control = connection.default_channel, _control_of(name)
     channel.exchange_declare(name, "direct", durable=True, auto_delete=False)
     if declare(connection, control):
@@ -85,6 +91,7 @@ def plant(connection: Any, *, name: str) -> None:
     # The control must never be alone, so one marker precedes it and another expires after it.
     _publish(connection, control, _PERSISTENT)
     _publish(connection, name, _TRANSIENT)
+    return True
 
 
 def _control_of(name: str) -> str:
@@ -110,16 +117,11 @@ def _read_rabbitmq(connection: Any, name: str) -> MarkerState | None:
     # Declaring a queue postpones its expiry. The control comes first, so that it also goes first.
     if (controls := declare(connection, _control_of(name))) is None:
         return None
-    channel = connection.default_channel
-    has_queue = has_exchange = False
-    with suppress(NotFound):  # py-amqp then opens the channel again
-        channel.queue_declare(name, passive=True)
-        has_queue = True  # creating it here would erase the sign of a loss before it is recorded
+    # Creating the queue here would erase the sign of a loss before it is recorded.
+    has_queue = celery_queues.count(connection, name) is not None
     if (markers := declare(connection, name) if has_queue else 0) is None:
         return None
-    with suppress(NotFound):
-        channel.exchange_declare(name, "direct", passive=True)
-        has_exchange = True
+    has_exchange = celery_queues.has_exchange(connection, name)
 
     if markers:
         return MarkerState.PRESENT if controls and has_exchange else MarkerState.INCOMPLETE

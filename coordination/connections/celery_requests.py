@@ -216,15 +216,6 @@ def prefetch_one_more(consumer: Any) -> int:
     return int(consumer.qos.increment_eventually() - before)
 
 
-def postpone_expiry(consumer: Any, queue_name: str) -> None:
-    """Keep RabbitMQ from deleting a classic queue as unused, which a policy may tell it to do."""
-    connection = consumer.task_consumer.connection
-    if connection.transport.driver_type == "amqp":
-        # A missing queue closes the channel, which therefore must not be the consumer's.
-        with suppress(*connection.channel_errors), connection.channel() as channel:
-            channel.queue_declare(queue_name, passive=True)
-
-
 def awaits_redis_poll(consumer: Any) -> bool:
     """Return whether a worker's event loop waits for a BRPOP. It runs callbacks before the next."""
     return consumer.hub is not None and bool(

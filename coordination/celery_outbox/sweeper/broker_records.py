@@ -104,7 +104,9 @@ def check_for_loss(app: Any) -> BrokerEvidence:
     if has_lost:
         change(_NOTE_LOSS)
     if not marker.is_present:
-        broker.read(partial(celery_markers.plant, name=name), timeout_s=TIMEOUT_S)
+        if not broker.write(partial(celery_markers.plant, name=name)):
+            change(_SET_SERVER, server_id="")  # or its absence would be a loss at each check
+            return BrokerEvidence(is_hidden=True, loss_us=_loss_us(key))
         if has_lost:  # a further loss before the planting has left no sign
             change(_NOTE_LOSS)
     if not last_id or marker.state is MarkerState.DROPPED:
@@ -122,6 +124,11 @@ def check_for_loss(app: Any) -> BrokerEvidence:
         is_hidden=marker.evictions is None,
         since_us=max((record.since_us for record in records), default=0),
     )
+
+
+def _loss_us(key: str) -> int:
+    record = _read(key)
+    return record.loss_us if record else 0
 
 
 def _key(address: str) -> str:

@@ -21,7 +21,7 @@ from coordination.celery_outbox.sending.publishing import BATCH_BYTES
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.sweeper import surroundings
 from coordination.connections import celery_events, celery_results
-from coordination.connections.celery_broker import TIMEOUT_S, broker_of
+from coordination.connections.celery_broker import broker_of
 from coordination.connections.celery_messages import EncodedMessage
 from coordination.exceptions import CoordinationError, DecryptionFailed, Unroutable
 
@@ -101,7 +101,7 @@ def _revoke(using: str, rows: Sequence[_DiscardedRow], sizes: dict[str, int]) ->
             revoked.append(row.task_id)
     if revoked:
         send = partial(celery_events.send_revoked, app=app, task_ids=revoked)
-        broker_of(app).read(send, timeout_s=TIMEOUT_S)
+        broker_of(app).write(send)
     celery_results.mark_revoked(app, revoked, REASON)
 
 

@@ -96,7 +96,7 @@ def _find_lost(
     if first_due.sent_us is not None and (waiting := rows.waiting_queues()):
         seen = surroundings.read(waiting, brokers)
         empty_us = sweep_states.of(rows.using).empty_us
-        empty_us |= {queue: now_us for queue in waiting if not seen.depths[queue]}
+        empty_us |= {queue: now_us for queue, depth in seen.depths.items() if not depth}
         seen = replace(seen, empty_us=empty_us)
-        for queue, priorities in waiting.items():
-            QueueCheck(rows, queue, priorities, seen, now_us).run()
+        for queue in seen.depths:
+            QueueCheck(rows, queue, waiting[queue], seen, now_us).run()

@@ -18,8 +18,7 @@ from coordination.celery_outbox.sweeper import broker_records, sweep_states
 from coordination.celery_outbox.sweeper.broker_records import BrokerAddresses
 from coordination.celery_outbox.sweeper.repository import DueMessages, has_outbox
 from coordination.celery_support import application
-from coordination.celery_support.backlog import count_messages
-from coordination.connections import celery_addresses, celery_consumers
+from coordination.connections import celery_addresses, celery_consumers, celery_queues
 from coordination.connections.celery_broker import TIMEOUT_S, broker_of
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.introspection import writable_aliases
@@ -35,6 +34,7 @@ class Surroundings:
     """The broker and its workers at one check."""
 
     depths: Mapping[str, int]
+    """It lacks the queues that cannot be read now, which may still have all their messages."""
     workers: Mapping[str, list[QueueWorker]]
     now_us: int
     broker: BrokerEvidence
@@ -56,7 +56,7 @@ def addresses() -> BrokerAddresses:
 
 def read(queues: Collection[str], brokers: BrokerAddresses) -> Surroundings:
     """Read the depths of these queues, and then whatever could explain them."""
-    app, count = projects_app(), partial(count_messages, names=list(queues))
+    app, count = projects_app(), partial(celery_queues.count_readable, names=list(queues))
     depths = broker_of(app, reading=True).read(count, timeout_s=TIMEOUT_S)
     broker = broker_records.check_for_loss(app)
     _copy_heartbeats()
@@ -75,7 +75,7 @@ def find_stranger(queue: str, workers: Sequence[QueueWorker], *, now_us: int) ->
     app = projects_app()
     ask = partial(celery_consumers.hostnames, app=app, queue=queue)
     try:
-        hostnames = broker_of(app).read(ask, timeout_s=TIMEOUT_S)
+        hostnames = broker_of(app).write(ask)
     except CoordinationError as error:  # the broker may forbid remote control
         logger.info("Could not ask the workers of the Celery queue %r: %s", queue, error)
         return None

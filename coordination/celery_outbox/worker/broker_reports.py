@@ -52,7 +52,7 @@ def apply_all(app: Any, using: str) -> bool:
 
 def _send(app: Any, using: str, report: dict[str, Any]) -> None:
     put = partial(celery_mailboxes.put, name=_mailbox(using), value=report)
-    broker_of(app).read(put, timeout_s=TIMEOUT_S)
+    broker_of(app).write(put)
 
 
 def _mailbox(using: str) -> str:

@@ -7,7 +7,7 @@ queue's delivery limit, and drops messages from a limited queue that nobody cons
 import logging
 from collections import defaultdict, deque
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from coordination.connections import celery_compat, celery_requests
 from coordination.runtime import clock
@@ -17,12 +17,12 @@ logger = logging.getLogger(__name__)
 EXTRA_PREFETCH_MAX: Final = 1_000
 """How many kept messages leave room for others, as Celery's own countdowns do."""
 KEEP_S: Final = 15 * 60
-"""Half of RabbitMQ's default `consumer_timeout`, at which it would close the worker's channel."""
+"""From its receipt. At twice this time, RabbitMQ's `consumer_timeout` would end the worker."""
 
 
-class _KeptRequest(NamedTuple):
-    request: Any
-    since: float
+def note_received(request: Any) -> None:
+    """Note when a message has arrived. It may wait for its ETA or a process before it is kept."""
+    request.concord_received_at = clock.monotonic()
 
 
 class KeptRequests:
@@ -35,7 +35,7 @@ class KeptRequests:
         self._consumer = consumer
         self._is_away = is_away
         self._submit = submit
-        self._kept: dict[str, deque[_KeptRequest]] = defaultdict(deque)
+        self._kept: dict[str, deque[Any]] = defaultdict(deque)
         self._extra_prefetch = 0
 
     def has_any(self, using: str) -> bool:
@@ -46,7 +46,7 @@ class KeptRequests:
         """Keep a request behind the others, and let the broker deliver one more in an outage."""
         if not self._kept[using]:
             logger.warning("CELERY_OUTBOX: tasks wait in this worker for database %r.", using)
-        self._kept[using].append(_KeptRequest(request, clock.monotonic()))
+        self._kept[using].append(request)
         if self._is_away(using) and self._extra_prefetch < EXTRA_PREFETCH_MAX:
             self._extra_prefetch += celery_requests.prefetch_one_more(self._consumer)
 
@@ -62,22 +62,24 @@ class KeptRequests:
         self._extra_prefetch = 0
 
     def _advance(self, using: str) -> None:
-        # One at a time, because a submission may wait for the pool, and the loop has other work.
         kept = self._kept[using]
         if not kept or celery_compat.is_shutting_down():
             return
-        if not self._is_away(using):
-            self._submit(self._take(kept))
-        elif clock.monotonic() > kept[0].since + KEEP_S:
-            request = self._take(kept)
-            celery_requests.return_to_front(request)
-            celery_requests.forget(request)
-        else:
+        if self._is_away(using):
+            self._return_overdue(kept)
             return
+        # One at a time, because a submission may wait for the pool, and the loop has other work.
+        self._submit(self._take(kept, kept[0]))
         self._consumer.call_soon(self._advance, using)
 
-    def _take(self, kept: deque[_KeptRequest]) -> Any:
-        request = kept.popleft().request
+    def _return_overdue(self, kept: deque[Any]) -> None:
+        since = clock.monotonic() - KEEP_S
+        for request in [each for each in kept if each.concord_received_at < since]:
+            celery_requests.return_to_front(self._take(kept, request))
+            celery_requests.forget(request)
+
+    def _take(self, kept: deque[Any], request: Any) -> Any:
+        del kept[next(index for index, each in enumerate(kept) if each is request)]
         if self._extra_prefetch > sum(map(len, self._kept.values())):
             self._extra_prefetch -= 1
             self._consumer.qos.decrement_eventually()

@@ -13,7 +13,7 @@ from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.relay import Relay, RelayedOperation, RelayedStatement
 from coordination.celery_outbox.run_endings import RunEnding
-from coordination.celery_outbox.worker import requests
+from coordination.celery_outbox.worker import kept_requests, requests
 from coordination.celery_outbox.worker.gate import ClaimGate
 from coordination.celery_outbox.worker.leases import WorkerLeases
 from coordination.celery_outbox.worker.outage import Availability
@@ -74,6 +74,7 @@ class WorkerOutbox:
             request.request_dict.pop(requests.GRANT_KEY, None)
             request.request_dict[requests.WORKER_KEY] = self._leases.name
             self._leases.note_received(row, eta=request.eta)
+            kept_requests.note_received(request)
             if self.recorder_of(row.using).availability is Availability.UNUSABLE:
                 self._reporter.note_unrecorded(row.using)
             if self.own_strategies.passes_gate(request.name):

@@ -54,8 +54,8 @@ class PausedQueues:
         return request in self._requeued
 
     def resume(self) -> None:
-        """Consume from the queues whose database is back, and keep the others from expiring."""
-        if self._paused:
+        """Consume from the queues whose database is no longer away."""
+        if any(not self._is_away(paused.using) for paused in list(self._paused.values())):
             self._consumer.call_soon(self._resume)
 
     def reset(self) -> None:
@@ -85,13 +85,12 @@ class PausedQueues:
 
     def _resume(self) -> None:
         for name, (queue, using) in list(self._paused.items()):
-            if self._is_away(using):
-                celery_requests.postpone_expiry(self._consumer, name)
-            elif self._paused.pop(name, None):
+            if not self._is_away(using):
+                self._forget(name)
                 self._consumer.task_consumer.add_queue(queue)
                 self._consumer.task_consumer.consume()
                 logger.info("CELERY_OUTBOX: the queue %r is resumed.", name)
 
     def _forget(self, name: str) -> None:
-        """Leave a queue alone that an operator has cancelled."""
+        """Leave a queue alone, because it is resumed or an operator has cancelled it."""
         self._paused.pop(name, None)

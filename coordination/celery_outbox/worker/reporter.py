@@ -6,6 +6,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from coordination import runtime
@@ -14,7 +15,8 @@ from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.worker import broker_reports
 from coordination.celery_outbox.worker.leases import WorkerLeases
 from coordination.celery_outbox.worker.recorder import RENEW_S, DatabaseRecorder
-from coordination.connections.celery_broker import TIMEOUT_S
+from coordination.connections import celery_queues
+from coordination.connections.celery_broker import TIMEOUT_S, broker_of
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock, native_threads
 
@@ -122,8 +124,11 @@ class WorkerReporter:
     def _report_outage(self, using: str, *, is_last: bool) -> None:
         now = clock.monotonic()
         if using in self._in_outage and (is_last or now > self._outage_at[using] + RENEW_S):
-            leases = self._leases
-            broker_reports.send_outage(self._app, using, worker=leases.name, queues=leases.served())
+            queues = self._leases.served()
+            # A policy may delete a queue without consumers, but not one that was counted lately.
+            count = partial(celery_queues.count_readable, names=queues)
+            broker_of(self._app, reading=True).read(count, timeout_s=TIMEOUT_S)
+            broker_reports.send_outage(self._app, using, worker=self._leases.name, queues=queues)
             self._in_outage.discard(using)
             self._outage_at[using] = now
 

@@ -7,7 +7,7 @@ from tests.support.celery_outbox.site_scenarios import overlapping
 from tests.support.waiting import pass_time
 
 pytestmark = [pytest.mark.parametrize("broker", ["rabbitmq"]), pytest.mark.slow]
-POLICY_EXPIRES_S = 5
+POLICY_EXPIRES_S = 12
 
 
 def prepare(site):
@@ -47,7 +47,7 @@ def test_paused_queue_outlasts_a_policy_that_deletes_unused_queues(site):
         # The sweeper's look at an overdue message would keep the queue alive too.
         site.sql("UPDATE concord_celery_message SET due_us = due_us * 2 WHERE queue = 'expiring'")
 
-        pass_time(2 * POLICY_EXPIRES_S)
+        pass_time(POLICY_EXPIRES_S + 5)
 
         assert site.depth("expiring") == 1
         route.heal()

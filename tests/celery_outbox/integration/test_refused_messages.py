@@ -7,21 +7,21 @@ from uuid import UUID
 
 import pytest
 from amqp.exceptions import FrameSyntaxError
-from celery import current_app, signals
+from celery import signals
 from django.db import transaction
-from kombu import Exchange, Queue, pools
+from kombu import Exchange, Queue
 from kombu.exceptions import EncodeError
 
 from coordination.celery_outbox import payloads, row_changes
 from coordination.celery_outbox.sending import autocommit
 from coordination.celery_outbox.sending.new_rows import NewMessages
-from coordination.connections.celery_broker import Broker, broker_of
+from coordination.connections.celery_broker import Broker
 from coordination.connections.celery_messages import EncodedMessage
 from coordination.exceptions import StoreUnavailable
-from tests.support.celery_outbox.in_process import LocalApp, as_in_production, shop
+from tests.support.celery_outbox.in_process import as_in_production, shop
+from tests.support.celery_outbox.rabbit_outbox import rabbit
 from tests.support.celery_outbox.stopped_clocks import (
     LEASE_US,
-    StoppedOutbox,
     clocks,
     fragile_outbox,
     named,
@@ -32,7 +32,7 @@ from tests.support.celery_outbox.stopped_clocks import (
 )
 from tests.support.connections.own_redis import own_redis
 
-__all__ = ["as_in_production", "clocks", "fragile_outbox", "outbox", "own_redis", "shop"]
+__all__ = ["as_in_production", "clocks", "fragile_outbox", "outbox", "own_redis", "rabbit", "shop"]
 pytestmark = pytest.mark.django_db(transaction=True)
 
 TWENTY_YEARS_S = 20 * 365 * 24 * 3600
@@ -46,44 +46,6 @@ UNENCODABLE = {
     "long queue": ({"queue": "q" * 300}, struct.error),
     "large header": ({"headers": {"trace": "x" * 200_000}}, EncodeError),
 }
-
-
-class RabbitOutbox(StoppedOutbox):
-    """An outbox on RabbitMQ."""
-
-    def declare(self, suffix, arguments=None, *, exchange=None, key=None):
-        name = self.shop.queue + suffix
-        queue = Queue(name, exchange or Exchange(name), key or name, queue_arguments=arguments)
-        self.shop.app.amqp.queues.add(queue)
-        with self.shop.app.connection_for_write() as connection:
-            queue(connection.default_channel).declare()
-        return name
-
-    def length(self, suffix=""):
-        with self.shop.app.connection_for_write() as connection:
-            name = self.shop.queue + suffix
-            return connection.default_channel.queue_declare(name, passive=True).message_count
-
-
-@pytest.fixture
-def rabbit(shop, clocks, rabbitmq_url, settings, monkeypatch):
-    monkeypatch.setenv("CELERY_BROKER_URL", rabbitmq_url)
-    settings.CELERY_BROKER_TRANSPORT_OPTIONS = {}
-    local = LocalApp(result_backend=None)
-    outbox = RabbitOutbox(local, clocks)
-    outbox.see_worker()
-    yield outbox
-    with local.app.connection_for_write() as connection:
-        for queue in local.app.amqp.queues.values():
-            if queue.name.startswith(local.queue):
-                connection.default_channel.queue_delete(queue.name)
-                connection.default_channel.exchange_delete(queue.exchange.name)
-    local.app.close()
-    broker_of(current_app).close()
-    key = current_app.connection_for_write()
-    for group in (pools.producers, pools.connections):
-        group[key].force_close_all()
-        del group[key]
 
 
 def store_with(name, **options):

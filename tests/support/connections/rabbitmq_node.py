@@ -57,6 +57,11 @@ class Node:
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
+    def stop_queue(self, name: str) -> None:
+        """End a durable queue's process, as when its node in a cluster is down."""
+        queue = f'rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"{name}">>))'
+        self.control("eval", f"{{ok, Q}} = {queue}, sys:terminate(amqqueue:get_pid(Q), shutdown).")
+
     @contextmanager
     def frozen(self) -> Iterator[None]:
         """Suspend the node during the block."""

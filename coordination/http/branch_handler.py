@@ -21,12 +21,12 @@ from coordination.kernel.http_signatures import SignedRequest
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.values import HttpCaller
 from coordination.kernel.transaction_ids import branch_gid, is_gid, node_of, parse_branch_gid
+from coordination.security.tracebacks import VOTE_REASON_CHARS_MAX
 from coordination.transactions import spans
 from coordination.transactions.branches import step_failures, tcc, witness_rows
 from coordination.transactions.branches.http import CANCEL, COMMIT, PREPARE, VERSION
 from coordination.transactions.core.results import Returned
 from coordination.transactions.core.types import (
-    REASON_LENGTH_MAX,
     ActualOutcome,
     BranchBallot,
     BranchResult,
@@ -109,7 +109,7 @@ def handle_request(
     finally:
         step_failures.http_request.reset(token)
     if "reason" in response.body:
-        fields["reason"] = response.body["reason"][:REASON_LENGTH_MAX]
+        fields["reason"] = response.body["reason"][:VOTE_REASON_CHARS_MAX]
     return replace(response, body={**response.body, **fields})
 
 

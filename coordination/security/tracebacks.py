@@ -10,6 +10,7 @@ from coordination.security.quoted_secrets import Secrets, attached_to
 from coordination.security.redaction import MASK, redact_text
 
 ERROR_CHARS_MAX: Final = 500
+VOTE_REASON_CHARS_MAX: Final = 2_000
 PART_CHARS_MAX: Final = 2_000
 TRACEBACK_CHARS_MAX: Final = 8_000
 _OWN_PACKAGES: Final = ("coordination.", "celery.")

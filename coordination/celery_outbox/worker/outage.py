@@ -19,7 +19,7 @@ class Availability(Enum):
     """Waiting would not help, so it runs them as plain Celery does."""
 
 
-class Outage:
+class RecorderOutage:
     """One database's failures since its last success. Times are those of a monotonic clock."""
 
     def __init__(self) -> None:

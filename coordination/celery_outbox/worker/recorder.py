@@ -18,7 +18,7 @@ from coordination import runtime
 from coordination.celery_outbox import portable_sql
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.run_endings import RunEnding
-from coordination.celery_outbox.worker.outage import Availability, Outage
+from coordination.celery_outbox.worker.outage import Availability, RecorderOutage
 from coordination.celery_outbox.worker.repository import (
     ClaimedMessages,
     ClaimRequest,
@@ -111,7 +111,7 @@ class DatabaseRecorder:
         """Set once `availability` is known."""
         self._renew = renew
         self._on_change = on_change
-        self._outage = Outage()
+        self._outage = RecorderOutage()
         self._announced = Availability.READY
         self._endings: deque[_UnsavedEnding] = deque()
         self._claims: deque[_PendingClaim] = deque()

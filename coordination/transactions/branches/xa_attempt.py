@@ -50,7 +50,7 @@ from coordination.runtime import clock, deadlines
 from coordination.runtime.attempt_context import attempt_in_worker
 from coordination.security import encryption
 from coordination.security.quoted_secrets import attached_to
-from coordination.security.tracebacks import stored_text
+from coordination.security.tracebacks import VOTE_REASON_CHARS_MAX, stored_text
 from coordination.transactions import spans
 from coordination.transactions.branches import (
     cross_database_guard,
@@ -64,7 +64,7 @@ from coordination.transactions.branches.nested_enlistment import enlist
 from coordination.transactions.branches.retries import BodyRetries
 from coordination.transactions.branches.step_failures import Sequel
 from coordination.transactions.core.endings import as_failed_vote, is_failed_vote
-from coordination.transactions.core.types import REASON_LENGTH_MAX, BranchWork, Form, Vote
+from coordination.transactions.core.types import BranchWork, Form, Vote
 from coordination.transactions.errors import (
     AttemptPostponed,
     BranchBusy,
@@ -689,9 +689,9 @@ def describe_error(error: Exception) -> str:
             return as_failed_vote(_describe_without_values(error))
         secrets = attached_to(error)
         if isinstance(error, StatementError) and is_failed_vote(str(error)):
-            return stored_text(str(error), secrets, REASON_LENGTH_MAX)
+            return stored_text(str(error), secrets, VOTE_REASON_CHARS_MAX)
         description = f"{type(error).__name__}: {error}"
-        return as_failed_vote(stored_text(description, secrets, REASON_LENGTH_MAX))
+        return as_failed_vote(stored_text(description, secrets, VOTE_REASON_CHARS_MAX))
     except Exception:  # noqa: BLE001 - __str__ itself may raise
         return as_failed_vote(type(error).__name__)
 

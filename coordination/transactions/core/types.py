@@ -24,8 +24,6 @@ The SQL function `concord_vote` also checks for this prefix.
 """
 DEADLINE_REASON = "the deadline passed before the participant voted"
 """The reason of a no vote that runs no code. An earlier attempt may have run it."""
-REASON_LENGTH_MAX = 2_000
-"""The characters that are kept of the reason for a vote, a result or a decision."""
 ATTEMPTS_MAX = 10
 """After this many attempts in a row without a vote or a recorded failure, the participant's code is
 assumed to crash its workers, and the branch votes no.

@@ -17,10 +17,9 @@ from coordination.runtime import clock, hand_overs
 from coordination.security import encryption
 from coordination.security.hidden_values import secrets_in
 from coordination.security.quoted_secrets import attach
-from coordination.security.tracebacks import stored_text
+from coordination.security.tracebacks import VOTE_REASON_CHARS_MAX, stored_text
 from coordination.transactions.core import results
 from coordination.transactions.core.results import Returned
-from coordination.transactions.core.types import REASON_LENGTH_MAX
 from coordination.transactions.participants import tenancy
 from coordination.transactions.stores.encrypted_values import after_commit_context
 
@@ -110,7 +109,7 @@ class Context:
     def _reject(self, reason: str) -> NoReturn:
         """Fail the attempt because its code has broken one of Concord's rules."""
         secrets = secrets_in(typed_values.unwrap(self._args))
-        self.refusal = stored_text(str(reason), secrets, REASON_LENGTH_MAX)
+        self.refusal = stored_text(str(reason), secrets, VOTE_REASON_CHARS_MAX)
         raise VotedNo(self.refusal)
 
     def after_commit(self, signature: Signature[Any] | Task[..., Any]) -> None:

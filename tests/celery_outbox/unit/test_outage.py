@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordination.celery_outbox.worker.outage import Availability, Outage
+from coordination.celery_outbox.worker.outage import Availability, RecorderOutage
 
 BROKEN = {"is_read_only": False, "is_unanswered": False}
 SILENT = {"is_read_only": False, "is_unanswered": True}
@@ -24,7 +24,7 @@ READ_ONLY = {"is_read_only": True, "is_unanswered": False}
     ],
 )
 def test_failures_decide_the_availability_until_a_success(has_worked, failures, expected):
-    outage = Outage()
+    outage = RecorderOutage()
     if has_worked:
         outage.note_success()
 
@@ -38,7 +38,7 @@ def test_failures_decide_the_availability_until_a_success(has_worked, failures, 
 
 
 def test_no_task_waits_for_five_seconds_after_a_slow_statement():
-    outage = Outage()
+    outage = RecorderOutage()
 
     outage.note_slow_statement(10)
     outage.note_success()

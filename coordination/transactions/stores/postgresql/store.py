@@ -24,10 +24,10 @@ from coordination.exceptions import DecryptionFailed, ResultUnavailable, StoreUn
 from coordination.kernel import text_sanitizer
 from coordination.runtime import deadlines
 from coordination.security import encryption
+from coordination.security.tracebacks import VOTE_REASON_CHARS_MAX
 from coordination.transactions import spans
 from coordination.transactions.core.results import REFERENCES, sources, substitute
 from coordination.transactions.core.types import (
-    REASON_LENGTH_MAX,
     SKIPPED_REASON,
     BeginResult,
     BranchBallot,
@@ -690,4 +690,4 @@ def _results_json(gid: str, results: Sequence[BranchResult]) -> str:
 
 def _storable(text: str) -> str:
     """Truncate text and remove what PostgreSQL rejects: NUL and lone surrogates."""
-    return text_sanitizer.storable(text[:REASON_LENGTH_MAX])
+    return text_sanitizer.storable(text[:VOTE_REASON_CHARS_MAX])

@@ -111,7 +111,8 @@ def unreported_prefetch(workers: Sequence[QueueWorker], *, now_us: int) -> int:
 
 def has_stranger(workers: Sequence[QueueWorker], hostnames: Sequence[str], *, now_us: int) -> bool:
     """Return whether a queue's consumers, with these host names, include one without a record."""
-    recorded = [each for each in workers if each.prefetch or not each.is_silent(now_us)]
+    processes = (each for each in workers if each.kind is RecordKind.WORKER)
+    recorded = [each for each in processes if each.prefetch or not each.is_silent(now_us)]
     return any(
         count > sum(f"{each.name}:".startswith(f"{hostname[:HOSTNAME_MAX]}:") for each in recorded)
         for hostname, count in Counter(hostnames).items()

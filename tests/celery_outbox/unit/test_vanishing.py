@@ -274,6 +274,7 @@ def test_only_a_claiming_worker_serves_a_queue():
         ([STOPPED], ["live@host"], True),
         ([LIVE], ["live@host", "live@host"], True),
         ([LIVE], ["live@ho"], True),
+        ([LIVE, seen(OUTAGE, NOW)], ["live@host", "live@host"], True),
     ],
 )
 def test_consumer_without_a_record_is_a_stranger(workers, hostnames, expected):

@@ -185,7 +185,12 @@ def test_reads_and_writes_are_linearizable(cache: MigratingCacheSettings, tmp_pa
     """One node is frozen for longer than its lease, one is killed, and one is drained."""
     keys = [f"key-{number}" for number in range(6)]
     work = contention_work(cache, keys, seconds=4)
-    agents = [start(tmp_path / f"agent-{number}", work) for number in range(4)]
+    # On a busy machine, the others may have finished by the time of the kill.
+    until_killed = contention_work(cache, keys, seconds=600)
+    agents = [
+        start(tmp_path / f"agent-{number}", until_killed if number == 1 else work)
+        for number in range(4)
+    ]
     until(lambda: all(len(agent.records()) > 50 for agent in agents), "all take part")
 
     os.kill(agents[0].pid, signal.SIGSTOP)

@@ -72,16 +72,15 @@ def test_outage_returns_waiting_tasks_in_order_and_spares_excluded_ones(site, po
 def test_outage_resumes_an_added_queue_but_not_one_that_was_cancelled_meanwhile(site):
     with DatabaseRoute(site) as route:
         worker = site.worker("cancelled,resumed", DATABASES=route.databases).ready()
-        options = f"destination=[{worker.hostname!r}], reply=True, timeout=60"
         # Before 5.7, Celery does not list a declared queue that `--queues` has left out.
-        site.call(f"app.control.add_consumer('ranked', {options})")
+        worker.command("add_consumer", "ranked")
         route.cut()
         site.wait(lambda: "cannot record tasks" in worker.log())
         for queue in ("cancelled", "ranked", "resumed"):
             site.send("idle", queue, queue)
             site.wait(lambda: f"{queue!r} is paused" in worker.log())  # noqa: B023
 
-        site.call(f"app.control.cancel_consumer('cancelled', {options})")
+        worker.command("cancel_consumer", "cancelled")
         route.heal()
 
         site.wait(lambda: site.starts("ranked") and site.starts("resumed"))

@@ -51,13 +51,12 @@ def test_spawned_processes_run_and_end_their_tasks(site):
 @overlapping
 def test_tasks_keep_their_leases_when_their_rate_limit_is_replaced(site):
     worker = site.worker("limited").ready()
-    options = f"destination=[{worker.hostname!r}], reply=True, timeout=60"
-    site.call(f"app.control.rate_limit('idle', '1/h', {options})")
+    worker.command("rate_limit", "idle", "1/h")
     site.send("idle", "limited", "limited", copies=3)
     is_held = "state = 'sent' AND due_us > sent_us + 60000000"
     site.wait(lambda: site.rows("limited", is_held)[True] == 2, "limited")
 
-    site.call(f"app.control.rate_limit('plain', '1/h', {options})")
+    worker.command("rate_limit", "plain", "1/h")
 
     sighting = "SELECT seen_us FROM concord_celery_worker WHERE queue = 'limited'"
     for _ in range(3):

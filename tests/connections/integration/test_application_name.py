@@ -15,7 +15,8 @@ from tests.support.databases import ALIASES
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
-NAME = "SELECT application_name FROM pg_stat_activity WHERE pid = pg_backend_pid()"
+# A transaction sees pg_stat_activity as at its first read, which may precede the naming.
+NAME = "SELECT current_setting('application_name')"
 
 
 @pytest.fixture(autouse=True)

@@ -78,6 +78,11 @@ class SiteProcess:
         assert self.site.noted(f"ready {self.name}"), self.log()
         return self
 
+    def command(self, name, *arguments):
+        """Send this worker a command until it replies. On Redis, it subscribes only later."""
+        options = f"destination=[{self.hostname!r}], reply=True, timeout=5"
+        self.site.wait(lambda: self.site.call(f"app.control.{name}(*{arguments!r}, {options})"))
+
     def log(self):
         return (self.site.folder / f"{self.name}.log").read_text()
 

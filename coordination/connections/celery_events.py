@@ -9,9 +9,9 @@ _REVOKED: Final = {"terminated": False, "signum": None, "expired": False}
 
 def send_revoked(connection: Any, *, app: Any, task_ids: Sequence[str]) -> None:
     """Report tasks as revoked through a kombu connection, if this broker and its user allow it."""
-    if connection.transport.driver_type not in ("amqp", "redis"):
+    if (kind := connection.transport.driver_type) not in ("amqp", "redis"):
         return
-    refusals = connection.channel_errors if connection.transport.driver_type == "amqp" else ()
+    refusals = connection.channel_errors if kind == "amqp" else ()
     # RabbitMQ reports a refused publish later, by closing its channel, which is thus not shared.
     with suppress(*refusals), connection.channel() as channel:
         dispatcher = app.events.Dispatcher(connection, channel=channel, buffer_while_offline=False)

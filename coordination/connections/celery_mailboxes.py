@@ -34,7 +34,7 @@ def drain(connection: Any, *, name: str, handle: Callable[[Any], None]) -> bool:
         try:
             handle(value)
         except BaseException:
-            _give_back(connection, name, message, value)
+            _requeue(connection, name, message, value)
             raise
         channel.basic_ack(message.delivery_tag)
         if clock.monotonic() > until:
@@ -47,7 +47,7 @@ def _publish(connection: Any, name: str, value: object) -> None:
     producer.publish(json.dumps(value), routing_key=name, delivery_mode=2)
 
 
-def _give_back(connection: Any, name: str, message: Any, value: object) -> None:
+def _requeue(connection: Any, name: str, message: Any, value: object) -> None:
     """Return a value to its queue. A quorum queue drops a message that is rejected too often."""
     channel = connection.default_channel
     if connection.transport.driver_type == "amqp":

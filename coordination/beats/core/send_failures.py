@@ -22,7 +22,7 @@ class SendFailure(NamedTuple):
 
     @property
     def is_lasting(self) -> bool:
-        """Whether an operator must be told."""
+        """Whether health reports it."""
         is_repeated = self.first_ago_ms > self.last_ago_ms
         return self.first_ago_ms >= (REPEATED_MS if is_repeated else SINGLE_MS)
 

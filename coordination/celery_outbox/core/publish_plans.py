@@ -19,7 +19,7 @@ class UnconfirmedRecord(Enum):
     """What the sender records if a message may have arrived."""
 
     NOTHING = auto()
-    """The row has said so since before the publish."""
+    """The row was marked before the publish."""
     COPY = auto()
     """One more copy, after which the message is sent again."""
     DOUBT = auto()

@@ -1,7 +1,7 @@
 """Keeps messages in a worker while their database is away, if pausing their queue would harm it.
 
 RabbitMQ deletes an `auto_delete` queue with its last consumer, counts each return against a quorum
-queue's delivery limit, and drops messages from a limited queue that nobody consumes.
+queue's delivery limit, and drops messages from a limited queue that has no consumer.
 """
 
 import logging
@@ -15,9 +15,9 @@ from coordination.runtime import clock
 logger = logging.getLogger(__name__)
 
 EXTRA_PREFETCH_MAX: Final = 1_000
-"""How many kept messages leave room for others, as Celery's own countdowns do."""
+"""How far the prefetch count may rise, so that kept messages do not block other deliveries."""
 KEEP_S: Final = 15 * 60
-"""From its receipt. At twice this time, RabbitMQ's `consumer_timeout` would end the worker."""
+"""How long after its receipt a message is kept: half of RabbitMQ's default `consumer_timeout`."""
 
 
 def note_received(request: Any) -> None:

@@ -177,7 +177,7 @@ class WorkerLeases:
             self._has_outage = False
         self._restarts = restarts
         self._last_sighting = sighting
-        announced = {*queues, *self._all_queues} if self.is_stopping else queues
+        announced = self.served() if self.is_stopping else queues
         queue_workers.record(sighting, announced or [_NO_QUEUE])
         self.addresses.add(sighting.broker)
         self._is_announced = True

@@ -68,7 +68,7 @@ def find(call: CanvasCall, find_parameters: FindParameters) -> SecretFinder:
 def successor_names(options: Mapping[str, Any]) -> set[str]:
     """Return the tasks with positional arguments in a call's chain, chord and links."""
     names = set()
-    pending = [options.get(option) for option in _SHIFTS]
+    pending = [canvas for option in _SHIFTS if (canvas := options.get(option))]
     visited = set()
     while pending:
         if not (canvas := pending.pop()) or id(canvas) in visited:

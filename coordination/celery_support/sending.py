@@ -75,8 +75,7 @@ def confirmed[T](send: Callable[[], T], *, app: Any = current_app) -> T:
         OutcomeUnknown: a task may have been sent, or only some tasks of a group were.
     """
     runtime.check_fork()
-    celery_patches.divert(app, "producer_or_acquire", _acquire_producer, when=is_confirming)
-    _divert_subscriptions(app)
+    _divert_sending(app)
     for name in _CHORD_WRITES:
         celery_patches.divert(app.backend, name, _write_chord, when=is_confirming)
     producer, previous = _ConfirmingProducer(app), _producer.get()
@@ -93,7 +92,7 @@ def confirmed[T](send: Callable[[], T], *, app: Any = current_app) -> T:
 
 def without_subscribing[T](send: Callable[[], T], *, app: Any) -> T:
     """Call `send` without reaching the result backend. A later `get()` subscribes by itself."""
-    _divert_subscriptions(app)
+    _divert_sending(app)
     token = _skips_subscriptions.set(True)
     try:
         return send()
@@ -107,9 +106,11 @@ def is_confirming() -> bool:
     return producer is not None and producer.applies
 
 
-def _divert_subscriptions(app: Any) -> None:
+def _divert_sending(app: Any) -> None:
+    celery_patches.divert(app, "producer_or_acquire", _acquire_producer, when=_is_unsubscribed)
+    backend = app.backend
     for name in _SUBSCRIPTIONS:
-        celery_patches.divert(app.backend, name, lambda *_, **__: None, when=_is_unsubscribed)
+        celery_patches.divert(backend, name, lambda *_, **__: None, when=_is_unsubscribed)
 
 
 def _is_unsubscribed() -> bool:
@@ -118,7 +119,10 @@ def _is_unsubscribed() -> bool:
 
 def _acquire_producer(original: Callable[..., Any], producer: Any = None) -> Any:
     # A task class that brings its own producer may be sending to another broker.
-    return original(producer or _producer.get())
+    if producer is None and is_confirming():
+        producer = _producer.get()
+    # Celery would read its pool's settings even for a given producer, which is slow.
+    return original() if producer is None else nullcontext(producer)
 
 
 _chord_threads = CallThreads()

@@ -17,6 +17,12 @@ FRAME_BYTES: Final = 131_072
 """RabbitMQ's default `frame_max`. A message's headers and properties must fit into one frame."""
 _FRAME_OVERHEAD: Final = 22
 """The frame's envelope, and the class, the body's size and the flags before the properties."""
+_NONE_OVERHEAD: Final = 2
+"""The length of a header's name, and the type of its value."""
+_TEXT_OVERHEAD: Final = _NONE_OVERHEAD + 4
+_SHORT_BYTES: Final = 255
+_ROUTE: Final = ("exchange", "routing_key")
+"""These travel in another frame than the properties."""
 _AMQP_FIELDS: Final[Mapping[str, str]] = {
     "exchange": "s",
     "routing_key": "s",
@@ -54,7 +60,9 @@ def check(options: Mapping[str, Any], driver_type: str, *, frame_bytes: int = FR
 
 def _as_sent(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options after the conversions of kombu's `Producer.publish`."""
-    values = {key: value for key, value in options.items() if key not in SENDERS_OPTIONS}
+    values = dict(options)
+    for name in SENDERS_OPTIONS:
+        values.pop(name, None)
     values["exchange"] = getattr(values.get("exchange"), "name", values.get("exchange"))
     values["delivery_mode"] = maybe_delivery_mode(values.get("delivery_mode"))
     if (expiration_s := values.get("expiration")) is not None:
@@ -65,15 +73,14 @@ def _as_sent(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _check_amqp(values: Mapping[str, Any], frame_bytes: int) -> int:
-    sizes = {
-        name: _amqp_size(name, code, value)
-        for name, code in _AMQP_FIELDS.items()
-        if (value := values.get(name)) is not None
-    }
+    size, other_headers = _measure_plain_headers(values.get("headers") or {})
+    values = {**values, "headers": other_headers}
+    for name, code in _AMQP_FIELDS.items():
+        if (value := values.get(name)) is not None:
+            field_size = _amqp_size(name, code, value)
+            size += 0 if name in _ROUTE else field_size
     for entity in values.get("declare") or ():
         _amqp_size("queue", "s", entity.name)
-    # The route is in another frame.
-    size = sum(sizes.values()) - sizes.get("exchange", 0) - sizes.get("routing_key", 0)
     if size + _FRAME_OVERHEAD > frame_bytes:
         raise EncodeError(
             f"The message's headers have {size:,} bytes, but must fit into RabbitMQ's frame of "
@@ -82,7 +89,31 @@ def _check_amqp(values: Mapping[str, Any], frame_bytes: int) -> int:
     return size
 
 
+def _measure_plain_headers(headers: Mapping[Any, Any]) -> tuple[int, dict[Any, Any]]:
+    """Return the bytes of the headers that are None or ASCII text, and the other headers.
+
+    These cannot fail. They are most of Celery's own, and encoding them would slow down each call.
+    """
+    size, others = 0, {}
+    for name, value in headers.items():
+        if not _is_short_text(name):
+            others[name] = value
+        elif value is None:
+            size += len(name) + _NONE_OVERHEAD
+        elif type(value) is str and value.isascii():
+            size += len(name) + len(value) + _TEXT_OVERHEAD
+        else:
+            others[name] = value
+    return size, others
+
+
+def _is_short_text(value: object) -> bool:
+    return type(value) is str and len(value) <= _SHORT_BYTES and value.isascii()
+
+
 def _amqp_size(name: str, code: str, value: Any) -> int:
+    if code == "s" and _is_short_text(value):
+        return 1 + len(value)
     try:
         return len(_to_amqp(code, value))
     except Exception as error:

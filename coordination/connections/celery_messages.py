@@ -96,7 +96,13 @@ class EncodedMessage:
 
     def with_headers(self, headers: Mapping[str, Any]) -> Self:
         """Return the message with these headers instead of its own."""
-        return replace(self, options=self.options | {"headers": dict(headers)})
+        # Each call of a task comes here, and `replace()` is slow.
+        return type(self)(
+            body=self.body,
+            options=self.options | {"headers": dict(headers)},
+            declared=self.declared,
+            uncompressed=self.uncompressed,
+        )
 
     @property
     def task_id(self) -> str:
@@ -121,10 +127,10 @@ class EncodedMessage:
         """Return when the task may start, or 0."""
         return _to_us(self.headers.get("eta"), app)
 
-    def expires_us(self, app: Any) -> int:
+    def expires_us(self, app: Any, queue: str) -> int:
         """Return when the task expires, or its queue drops it, or 0."""
         times = [_to_us(self.headers.get("expires"), app)]
-        ttl_ms = celery_routes.message_ttl_ms(app, self.only_queue(app), self.declared)
+        ttl_ms = celery_routes.message_ttl_ms(app, queue, self.declared)
         if ttl_ms is not None:
             delayed_until_us = self.eta_us(app) if self._is_natively_delayed else 0
             times.append(max(round(clock.time_ms() * 1000), delayed_until_us) + ttl_ms * 1000)
@@ -278,9 +284,11 @@ def _key_prefix(connection: Any) -> object:
 
 
 def _to_us(text: object, app: Any) -> int:
+    if not isinstance(text, str):
+        return 0
     try:
-        moment = datetime.fromisoformat(text)  # type: ignore[arg-type]
-    except TypeError, ValueError:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
         return 0
     aware = moment if moment.tzinfo else moment.replace(tzinfo=app.timezone)
     return max(1, round(aware.timestamp() * 1_000_000))

@@ -129,6 +129,6 @@ def _columns(task: OutgoingTask, *, lease_us: int) -> dict[str, Any]:
         "broker": celery_addresses.of_app(task.app),
         "payload": payloads.to_payload(message, task.id),
         "eta_us": message.eta_us(task.app),
-        "expires_us": message.expires_us(task.app),
+        "expires_us": message.expires_us(task.app, task.queue),
         "lease_us": lease_us,
     }

@@ -165,7 +165,8 @@ def test_declared_ttl_counts_from_the_entry_into_the_queue(url, options, after_s
     queue = Queue("codes", TOPIC, "code.*", message_ttl=600, queue_arguments=QUORUM)
     app = create_app(url, queue)
 
-    expires_s = message_of(app, **options).expires_us(app) / 1_000_000
+    message = message_of(app, **options)
+    expires_s = message.expires_us(app, message.only_queue(app)) / 1_000_000
 
     assert expires_s == pytest.approx(clock.time_ms() / 1000 + after_s if after_s else 0, abs=30)
 

@@ -58,6 +58,8 @@ ACTION_LABELS: Final[dict[str, Text]] = {
 }
 RESULT_LABELS: Final[dict[str, Text]] = {
     EntryStatus.DONE: _("Done"),
+    EntryStatus.PARTLY_DONE: _("Partly done"),
+    EntryStatus.NOTHING_TO_DO: _("Nothing to do"),
     EntryStatus.REFUSED: _("Refused"),
     EntryStatus.FAILED: _("Failed"),
     EntryStatus.UNKNOWN: _("Outcome unknown"),

@@ -22,11 +22,11 @@ from django.template.loader import render_to_string
 from django.template.response import TemplateResponse
 from django.urls import URLPattern, reverse
 from django.utils import translation
-from django.utils.functional import lazy
 from django.utils.text import format_lazy
 from django.utils.translation import gettext, gettext_lazy
 
 from coordination import conf
+from coordination.admin_base import recent_changes, result_messages
 from coordination.admin_base.access import (
     READ_ONLY,
     RequestedAction,
@@ -35,11 +35,9 @@ from coordination.admin_base.access import (
     request_origin,
 )
 from coordination.admin_base.columns import EMPTY, time_element
-from coordination.admin_base.error_messages import describe_error
 from coordination.admin_base.operator_actions import (
     ActionAttempt,
     ActionInputError,
-    ActionResult,
     AdminAction,
     OperatorAction,
 )
@@ -47,6 +45,7 @@ from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.admin_base.reveal import RevealMixin
 from coordination.audit.actions import Action
 from coordination.audit.permissions import VIEW_DASHBOARD, has_permission
+from coordination.audit.results import ActionResult
 from coordination.connections.django_db import tenants
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.text_sanitizer import note_text
@@ -275,6 +274,20 @@ class InterventionAdmin(ReadOnlyAdmin):
             self._act_on(self._attempt(request, action, row), action, entry)
         return HttpResponseRedirect(self._return_url(request, rows[0].pk))
 
+    def changed_values(self, attempt: ActionAttempt, result: ActionResult) -> Mapping[str, Any]:
+        """Return the new attributes of an action's row, if the observer records them later."""
+        return {}
+
+    def get_changelist_instance(self, request: HttpRequest) -> Any:
+        changelist = super().get_changelist_instance(request)
+        recent_changes.apply(request, changelist.result_list)
+        return changelist
+
+    def get_object(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+        if (row := super().get_object(request, *args, **kwargs)) is not None:
+            recent_changes.apply(request, [row])
+        return row
+
     def confirmation_context(self, rows: list[Any]) -> dict[str, Any]:
         """Return the values of the confirmation page that depend on all selected rows."""
         return {}
@@ -339,17 +352,18 @@ class InterventionAdmin(ReadOnlyAdmin):
             return action.run(replace(attempt, form=form))
         except ActionInputError as error:
             attempt.record_refusal(error.args[0])
-            return ActionResult(error.args[0], level=messages.ERROR)
+            return result_messages.refused(error.args[0])
         except CoordinationError as error:
-            return ActionResult(lazy(describe_error, str)(error), level=messages.ERROR)
+            return result_messages.failed(error)
 
     def _act_on(self, attempt: ActionAttempt, action: OperatorAction, entry: AdminAction) -> None:
         request = attempt.request
         row = attempt.record
         result = self._run(attempt, action, entry.fields)
-        self.message_user(
-            request, _message(entry, getattr(row, self.name_field), result), result.level
-        )
+        message = _message(entry, getattr(row, self.name_field), result)
+        self.message_user(request, message, result_messages.message_level(result))
+        if result.counts.changed:
+            recent_changes.remember(request, row, self.changed_values(attempt, result))
         with translation.override(None):
             text = f"{entry.description}: {result.text} Reason: {attempt.reason}"
         self.log_change(request, row, note_text(text, what="reason"))
@@ -443,8 +457,6 @@ def _message(action: AdminAction, name: str, result: ActionResult) -> str:
     An error that already names the row is prefixed with the action's label. Any other result is
     prefixed with the row's name, in quotes because the admin capitalizes a message's first letter.
     """
-    if result.level == messages.ERROR and re.search(
-        rf"(?<![\w-]){re.escape(name)}(?![\w-])", str(result.text)
-    ):
+    if result.has_failed and re.search(rf"(?<![\w-]){re.escape(name)}(?![\w-])", str(result.text)):
         return gettext("{action}: {error}").format(action=action.button_label, error=result.text)
     return gettext("“{name}”: {result}").format(name=name, result=result.text)

@@ -7,13 +7,12 @@ every action in that module that has an `AdminAction`. The dashboard needs a rou
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Any, Final, TypedDict
-
-from django.contrib import messages
 
 from coordination.admin_base.access import RequestedAction
 from coordination.audit.actions import Action
+from coordination.audit.results import ActionResult
 from coordination.translatable import Text
 
 CONFIRM_CHARS: Final = 6
@@ -28,18 +27,14 @@ class ActionInputError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class ActionResult:
-    """The result of an action on one object."""
+class ActionMessage:
+    """What an action tells the operator. Its status and counts come from the operation."""
 
     text: Text
     """The message, in whole sentences. It is lazy, because the admin logs it untranslated."""
     _: KW_ONLY
-    level: int = messages.SUCCESS
-    """The dashboard shows a warning as a success."""
-    changed: bool = True
-    """False marks the object as skipped in the dashboard's results for selected rows."""
     value: Any = None
-    """What the next page needs in order to show the effect before the observer has recorded it."""
+    """See `ActionResult.value`."""
 
 
 class AuditArguments(TypedDict):
@@ -99,7 +94,7 @@ class OperatorAction:
 
     audited_as: Action
     expected: Callable[[ActionAttempt], Any]
-    perform: Callable[[ActionAttempt, Any], ActionResult]
+    perform: Callable[[ActionAttempt, Any], ActionMessage]
     admin: Sequence[AdminAction]
     preview: Callable[[ActionAttempt], Any] | None
     confirm: Callable[[ActionAttempt, Any], object] | None
@@ -107,7 +102,12 @@ class OperatorAction:
 
     def run(self, attempt: ActionAttempt) -> ActionResult:
         """Perform the action. Raises ActionInputError or CoordinationError."""
-        return self.perform(attempt, self.expected(attempt))
+        from coordination.audit.api import collect_results  # not needed at start-up
+
+        with collect_results() as results:
+            message = self.perform(attempt, self.expected(attempt))
+        (result,) = results
+        return replace(result, text=message.text, value=message.value)
 
 
 def operator_action[Expected](
@@ -117,8 +117,8 @@ def operator_action[Expected](
     preview: Callable[[ActionAttempt], Any] | None = None,
     confirm: Callable[[ActionAttempt, Expected], object] | None = None,
     needs_reason: bool = True,
-) -> Callable[[Callable[[ActionAttempt, Expected], ActionResult]], OperatorAction]:
-    """Declare an action. The decorated function calls `operations` and describes the result.
+) -> Callable[[Callable[[ActionAttempt, Expected], ActionMessage]], OperatorAction]:
+    """Declare an action. The decorated function runs one operation and describes its result.
 
     Args:
         audited_as: The action in the audit log, which also selects the permission.

@@ -18,6 +18,7 @@ from coordination.admin_base.access import RequestedAction, refusal_cause, reque
 from coordination.admin_base.columns import AdminColumns, unmasked_value
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.audit.actions import Action
+from coordination.audit.results import ONE_CHANGE
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.security import failures
 from coordination.translatable import Text
@@ -55,13 +56,16 @@ def audited_reveal(
         if cause := reveal_refusal(request.user):
             asked.record_refusal(cause)
             raise PermissionDenied(cause)
-        with intervention(asked.action, object=kind, name=name, actor=asked.actor, reason=reason):
+        with intervention(
+            asked.action, object=kind, name=name, actor=asked.actor, reason=reason
+        ) as record:
             if not REASON_LENGTH_MIN <= len(reason) <= REASON_LENGTH_MAX:
                 message = gettext("Enter a reason of {minimum} to {maximum} characters.")
                 raise InvalidArgument(
                     message.format(minimum=REASON_LENGTH_MIN, maximum=REASON_LENGTH_MAX)
                 )
             yield
+            record.counts = ONE_CHANGE
 
 
 class RevealMixin(_Base):

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from django.contrib import messages
 from django.utils.functional import lazy
 from django.utils.text import format_lazy
 from django.utils.translation import gettext, ngettext
 from django.utils.translation import gettext_lazy as _
 
 from coordination.admin_base.error_messages import describe_error
-from coordination.admin_base.operator_actions import ActionAttempt, ActionInputError, ActionResult
+from coordination.admin_base.operator_actions import ActionAttempt, ActionInputError, ActionMessage
+from coordination.audit.results import ActionCounts
 from coordination.exceptions import CoordinationError
 from coordination.translatable import Text
 
@@ -61,6 +61,13 @@ class BulkOutcome:
     skipped: int = 0
     error: CoordinationError | None = None
 
+    @property
+    def counts(self) -> ActionCounts:
+        """The counts of the operator's action."""
+        return ActionCounts(
+            changed=len(self.changed), skipped=self.skipped, remaining=self.remaining
+        )
+
 
 def audit_name(ids: Sequence[str]) -> str:
     """Return the name under which the audit log records an action on these tasks."""
@@ -79,16 +86,9 @@ def posted_task_ids(attempt: ActionAttempt) -> list[str]:
     return ids
 
 
-def bulk_result(change: TaskChange, outcome: BulkOutcome) -> ActionResult:
+def bulk_message(change: TaskChange, outcome: BulkOutcome) -> ActionMessage:
     """Return the message that says what an action has done."""
-    if outcome.remaining or not outcome.changed:
-        level = messages.ERROR
-    elif outcome.skipped:
-        level = messages.WARNING
-    else:
-        level = messages.SUCCESS
-    text = lazy(_describe, str)(change, outcome)
-    return ActionResult(text, level=level, changed=bool(outcome.changed), value=outcome.changed)
+    return ActionMessage(lazy(_describe, str)(change, outcome), value=outcome.changed)
 
 
 def _describe(change: TaskChange, outcome: BulkOutcome) -> str:

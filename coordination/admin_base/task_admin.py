@@ -14,6 +14,7 @@ from django.utils import translation
 
 from coordination.admin_base.model_admins import InterventionAdmin
 from coordination.admin_base.operator_actions import AdminAction, OperatorAction
+from coordination.admin_base.result_messages import message_level
 from coordination.kernel.text_sanitizer import note_text
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ class BulkTaskAdmin(InterventionAdmin):
 
         attempt = self._attempt(request, action, None)
         result = self._run(attempt, action, {"ids": " ".join(ids)})
-        self.message_user(request, result.text, result.level)
+        self.message_user(request, result.text, message_level(result))
         if not result.value:
             return
         with translation.override(None):

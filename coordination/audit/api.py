@@ -15,6 +15,7 @@ from coordination.audit import repository
 from coordination.audit.actions import Action, EntryStatus
 from coordination.audit.chain import Entry
 from coordination.audit.repository import NoAuditLog
+from coordination.audit.results import ActionCounts, ActionResult, conclude
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
@@ -46,6 +47,10 @@ class RunningIntervention:
     object: str
     before: dict[str, Any] = field(default_factory=dict)
     after: dict[str, Any] = field(default_factory=dict)
+    counts: ActionCounts | None = None
+    """Each action must set this. Otherwise its outcome is recorded as unknown."""
+    problem: str = ""
+    """Why the action has missed its aim, if it ends without an exception."""
     error: BaseException | None = None
     """An error that ended the action, if the action returns it instead of raising it."""
     has_ended: bool = False
@@ -53,6 +58,24 @@ class RunningIntervention:
 
 _origin: ContextVar[tuple[str, str]] = ContextVar("concord_audit_origin", default=("python", ""))
 _running: ContextVar[RunningIntervention | None] = ContextVar("concord_audit", default=None)
+_collected: ContextVar[tuple[str, list[ActionResult]] | None] = ContextVar(
+    "concord_audit_results", default=None
+)
+
+
+@contextmanager
+def collect_results(entry_point: str = "") -> Iterator[list[ActionResult]]:
+    """Yield a list that receives the result of each operator action in the block.
+
+    An action that runs as a part of another one is left out, and so is one from another
+    `entry_point`, if that is given.
+    """
+    results: list[ActionResult] = []
+    token = _collected.set((entry_point, results))
+    try:
+        yield results
+    finally:
+        _collected.reset(token)
 
 
 @contextmanager
@@ -93,13 +116,15 @@ def intervention(
     """
     running = RunningIntervention(object=object, before=dict(before or {}))
     outer = _running.get()
-    if outer is not None and outer.object == object and not outer.has_ended:
+    if outer is not None and outer.has_ended:
+        outer = None
+    if outer is not None and outer.object == object:
         yield running
         return
     entry = new_entry(action, object=object, name=name, actor=actor, reason=reason, before=before)
     if conf.current().read_only and action is not Action.VIEW_PAYLOAD:
         refusal = NotPermitted(_READ_ONLY)
-        _append_or_log(entry | _outcome(refusal))
+        _append_or_log(entry | _columns(conclude(None, error=refusal), after={}))
         raise refusal
     number = _append_intent(entry)
     token = _running.set(running)
@@ -111,12 +136,22 @@ def intervention(
     finally:
         running.has_ended = True
         _running.reset(token)
-        states = {"before": _plain(running.before), "after": _plain(running.after)}
-        result = entry | states | _outcome(running.error) | {"intent_id": number}
+        result = conclude(running.counts, error=running.error, problem=running.problem)
+        if outer is None:
+            _collect(result)
+        entry |= _columns(result, after=running.after)
+        entry |= {"before": _plain(running.before), "intent_id": number}
         if number is None:
-            logger.warning("Not in the audit log: %s", repository.summary(result))
+            logger.warning("Not in the audit log: %s", repository.summary(entry))
         else:
-            _append_or_log(result)
+            _append_or_log(entry)
+
+
+def _collect(result: ActionResult) -> None:
+    if (collector := _collected.get()) is not None:
+        entry_point, results = collector
+        if entry_point in {"", _origin.get()[0]}:
+            results.append(result)
 
 
 def record_refusal(
@@ -138,10 +173,10 @@ def record_refusal(
 
 
 def record_result(
-    action: str, status: EntryStatus, *, after: Mapping[str, Any], **columns: Any
+    action: str, result: ActionResult, *, after: Mapping[str, Any], **columns: Any
 ) -> None:
     """Record how an action ended in the background. `columns` are as for `new_entry`."""
-    _append_or_log(new_entry(action, **columns) | {"status": status, "after": _plain(after)})
+    _append_or_log(new_entry(action, **columns) | _columns(result, after=after))
 
 
 def system_user() -> str:
@@ -205,17 +240,12 @@ def _append_or_log(entry: Entry) -> None:
         logger.log(level, "Not in the audit log: %s. %s", repository.summary(entry), error)
 
 
-def _outcome(error: BaseException | None) -> dict[str, str]:
-    if error is None:
-        return {"status": EntryStatus.DONE}
-    if not isinstance(error, CoordinationError):
-        # The message of another library's error may quote a payload.
-        return {"status": EntryStatus.UNKNOWN, "error": type(error).__name__}
-    if error.applied is not False:
-        status = EntryStatus.UNKNOWN
-    else:
-        status = EntryStatus.FAILED if isinstance(error, StoreUnavailable) else EntryStatus.REFUSED
-    return {"status": status, "error": _text(f"{type(error).__name__}: {error}")}
+def _columns(result: ActionResult, *, after: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        "status": result.status,
+        "after": _plain({**result.counts.to_json(), **after}),
+        "error": _text(result.error),
+    }
 
 
 def _text(value: Any) -> str:

@@ -3,6 +3,7 @@
 from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
+from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED
 from coordination.beats import repository
 from coordination.beats.core.records import STOPPED_MS, BeatState
 
@@ -29,4 +30,5 @@ def dismiss_beat(beat_id: str, *, actor: str, reason: str) -> bool:
         else:
             is_dismissed = beat is not None and repository.delete(beat.id, idle_ms=STOPPED_MS)
         record.after = {"dismissed": int(is_dismissed)}
+        record.counts = ONE_CHANGE if is_dismissed else ONE_SKIPPED
         return is_dismissed

@@ -13,11 +13,13 @@ from django.core.cache import caches
 
 from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
-from coordination.audit.api import intervention
+from coordination.audit.api import RunningIntervention, intervention
+from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.backends.write_migrate import WriteMigrateCache
 from coordination.caches.core.types import StoredValue
+from coordination.caches.manual_flush import FlushResult, flush_and_count
 from coordination.caches.observe.projection import log_action
 from coordination.caches.stores.redis.staleness_reports import ReportStore
 from coordination.exceptions import InvalidArgument
@@ -109,12 +111,14 @@ def invalidate(
             (existed,) = cache.tiers.delete_many([cache.name_of(key)])
             removed = InvalidationResult(values=int(existed), is_complete=True)
         record.after = asdict(removed)
+        remaining = 0 if removed.is_complete else None
+        record.counts = ActionCounts(changed=removed.values, remaining=remaining)
         logger.info("%d values of cache %s invalidated by %s", removed.values, alias, actor)
         return removed
 
 
-def flush(alias: str, *, actor: str, reason: str) -> bool:
-    """Flush a write-back cache. Return whether all earlier writes reached the database in time.
+def flush(alias: str, *, actor: str, reason: str) -> FlushResult:
+    """Flush a write-back cache, and return which of the earlier writes have reached the database.
 
     Raises InvalidArgument for any other cache or a missing actor or reason. Can raise
     StoreUnavailable and OutcomeUnknown.
@@ -131,9 +135,18 @@ def flush(alias: str, *, actor: str, reason: str) -> bool:
                 "WriteBackCache."
             )
         log_action("cache.flushed", alias, actor=actor, data={"reason": reason.strip()})
-        is_complete = cache.flush(wait=ACTION_TIMEOUT_S)
-        record.after = {"is_complete": is_complete}
-        return is_complete
+        flushed = flush_and_count(cache, wait_s=ACTION_TIMEOUT_S)
+        report_flushes(record, [flushed])
+        return flushed
+
+
+def report_flushes(record: RunningIntervention, flushes: Sequence[FlushResult]) -> None:
+    """Make the flushes of one or more caches the result of an intervention."""
+    left = [each.counts.remaining for each in flushes]
+    remaining = None if None in left else sum(filter(None, left))
+    written = sum(each.written for each in flushes)
+    record.counts = ActionCounts(changed=written, remaining=remaining)
+    record.after = {"is_complete": remaining == 0, "written": written}
 
 
 def nodes(alias: str) -> list[str]:
@@ -170,6 +183,7 @@ def migrate(alias: str, key: str, *, to: str, actor: str, reason: str) -> bool:
         log_action("cache.migrated", alias, actor=actor, data=data)
         has_value = cache.migrate(key, to)
         record.after = {"has_value": has_value}
+        record.counts = ONE_CHANGE if has_value else ONE_SKIPPED
         return has_value
 
 
@@ -187,7 +201,7 @@ def drain(alias: str, node: str, *, actor: str, reason: str) -> None:
         actor=actor,
         reason=reason,
         before={"node": node},
-    ):
+    ) as record:
         require_actor(actor)
         require_reason(reason)
         cache = _get_write_migrate_cache(alias)
@@ -195,6 +209,7 @@ def drain(alias: str, node: str, *, actor: str, reason: str) -> None:
             "cache.drained", alias, actor=actor, data={"node": node, "reason": reason.strip()}
         )
         cache.drain(node)
+        record.counts = ONE_CHANGE
 
 
 def find(alias: str, key: str, *, within_s: float = QUERY_TIMEOUT_S) -> KeyLocations:

@@ -26,6 +26,7 @@ from collections.abc import Callable
 
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention, system_user
+from coordination.audit.results import ONE_CHANGE, ActionCounts
 from coordination.consensus.core.reserved_names import VIEW_PREFIX
 from coordination.consensus.core.types import (
     KEEP_FOREVER,
@@ -67,6 +68,7 @@ def retire(
         record.before = _audited_state(view)
         if not view.incarnation(alias):
             record.after = record.before
+            record.counts = ActionCounts()
             return view
         if sum(bool(each.incarnation) for each in view.members) - 1 < view.majority:
             raise ConflictError(
@@ -77,6 +79,7 @@ def retire(
             )
         view = _change_view(registers, view.with_member(alias, ""), deadline_ms)
         record.after = _audited_state(view)
+        record.counts = ONE_CHANGE
         return view
 
 
@@ -112,6 +115,7 @@ def bootstrap(registers: PaxosRegisters, *, deadline_ms: int, reason: str = "") 
             # would look like lost data. Every acceptor is initialized before a view is installed.
             infos = _read_infos(acceptors, left_ms())
         view = _installed_view(infos)
+        was_complete = view is not None and all(info.view == view for info in infos.values())
         if view is None:
             placeholder = QuorumView(0, tuple(QuorumMember(each.alias, "") for each in acceptors))
             for each in acceptors:
@@ -125,6 +129,7 @@ def bootstrap(registers: PaxosRegisters, *, deadline_ms: int, reason: str = "") 
         _check_members(view, _read_infos(acceptors, left_ms()))
         registers.views.remember(view)
         record.after = _audited_state(view)
+        record.counts = ActionCounts() if was_complete else ONE_CHANGE
         return view
 
 
@@ -206,6 +211,7 @@ def admit(
             )
         _install_view(registers, admitted, deadline_ms)
         record.after = _audited_state(admitted)
+        record.counts = ONE_CHANGE
         return admitted
 
 

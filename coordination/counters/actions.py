@@ -11,7 +11,7 @@ from django.utils.translation import gettext_lazy as _
 from coordination.admin_base.operator_actions import (
     ActionAttempt,
     ActionInputError,
-    ActionResult,
+    ActionMessage,
     AdminAction,
     operator_action,
 )
@@ -68,14 +68,14 @@ def _op_id(attempt: ActionAttempt) -> str:
     AdminAction("adjust", _("Adjust by an amount"), _("Adjust")),
     preview=_value_and_op_id,
 )
-def adjust(attempt: ActionAttempt, amount: int) -> ActionResult:
+def adjust(attempt: ActionAttempt, amount: int) -> ActionMessage:
     """Add the posted amount to a counter."""
     before = _displayed_value(attempt) if attempt.in_admin else attempt.record.value
     counter = _counter(attempt, before)
     value = operations.adjust(counter, amount, op_id=_op_id(attempt), **attempt.audit)
     text = _("Adjusted by {amount}. The value is now {value}.")
     message = format_lazy(text, amount=f"{amount:+,}", value=f"{value:,}")
-    return ActionResult(message, value=value)
+    return ActionMessage(message, value=value)
 
 
 @operator_action(
@@ -85,12 +85,12 @@ def adjust(attempt: ActionAttempt, amount: int) -> ActionResult:
     preview=_value_and_op_id,
     confirm=lambda _attempt, value: value,
 )
-def reset(attempt: ActionAttempt, before: int) -> ActionResult:
+def reset(attempt: ActionAttempt, before: int) -> ActionMessage:
     """Reset a counter to its initial value, if it still has the value that the page displayed."""
     value = operations.reset(_counter(attempt, before), op_id=_op_id(attempt), **attempt.audit)
     text = _("Reset from {before}. The value is now {value}.")
     message = format_lazy(text, before=f"{before:,}", value=f"{value:,}")
-    return ActionResult(message, value=value)
+    return ActionMessage(message, value=value)
 
 
 @operator_action(
@@ -100,9 +100,9 @@ def reset(attempt: ActionAttempt, before: int) -> ActionResult:
     preview=_value_and_op_id,
     confirm=lambda _attempt, value: value,
 )
-def delete(attempt: ActionAttempt, before: int) -> ActionResult:
+def delete(attempt: ActionAttempt, before: int) -> ActionMessage:
     """Delete a counter, if it still has the value that the page displayed."""
     counter = _counter(attempt, before)
     operations.delete(counter, op_id=_op_id(attempt), **attempt.audit)
     message = format_lazy(_("Deleted the counter. Its value was {value}."), value=f"{before:,}")
-    return ActionResult(message, value=counter.initial)
+    return ActionMessage(message, value=counter.initial)

@@ -13,7 +13,9 @@ from coordination.admin_base.model_admins import (
     InterventionAdmin,
     StatusFilter,
 )
-from coordination.admin_base.operator_actions import ActionInputError
+from coordination.admin_base.operator_actions import ActionAttempt, ActionInputError
+from coordination.audit.actions import Action
+from coordination.audit.results import ActionResult
 from coordination.counters.observe.record_lookups import STORED_STATE
 from coordination.counters.observe.records import CounterRecord
 
@@ -83,6 +85,9 @@ class CounterRecordAdmin(InterventionAdmin):
         records = super().get_queryset(request).filter(shard=0).alias(stored_state=STORED_STATE)
         counters: QuerySet[CounterRecord] = records.annotate(is_deleted=Q(stored_state="deleted"))
         return counters
+
+    def changed_values(self, attempt: ActionAttempt, result: ActionResult) -> dict[str, Any]:
+        return {"value": result.value, "is_deleted": attempt.action is Action.DELETE_COUNTER}
 
     def posted_form(self, request: HttpRequest, row: Any) -> dict[str, str]:
         value, _comma, op_id = request.POST.get(f"shown:{row.key}", "").partition(",")

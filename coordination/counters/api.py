@@ -6,6 +6,7 @@ from functools import partial
 
 from coordination import registry
 from coordination.audit.actions import Action
+from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
 from coordination.counters.client.aio import in_thread
 from coordination.counters.client.rate_limits import RateLimit, Window, make_rate_limit, make_window
 from coordination.counters.client.validation import (
@@ -148,6 +149,7 @@ class Counter:
             validate_integer(amount, what="amount", name=self.name)
             value = self._change(CounterOperation.ADD, amount, op_id, manual=manual).value
             record.before["value"], record.after = value - amount, {"value": value}
+            record.counts = ActionCounts(changed=int(amount != 0))
             return value
 
     def reset_from(
@@ -172,6 +174,7 @@ class Counter:
             )
             was_reset = result.status is ChangeStatus.DONE
             record.after = {"value": result.value, "changed": was_reset}
+            record.counts = ONE_CHANGE if was_reset else ONE_SKIPPED
             return was_reset
 
     def delete_if(
@@ -193,6 +196,7 @@ class Counter:
             )
             was_deleted = result.status is ChangeStatus.DONE
             record.after = {"changed": was_deleted}
+            record.counts = ONE_CHANGE if was_deleted else ONE_SKIPPED
             return was_deleted
 
     def history(self, limit: int = 100) -> Sequence[CounterHistoryEntry]:

@@ -13,6 +13,7 @@ from django.utils.translation import gettext as _
 
 from coordination.admin_base.error_messages import NOTHING_DONE
 from coordination.audit.actions import Action
+from coordination.audit.results import ONE_CHANGE
 from coordination.counters.api import Counter, counter
 from coordination.counters.interventions import manual_change
 from coordination.exceptions import ConflictError, InvalidArgument
@@ -67,6 +68,7 @@ def adjust(displayed: DisplayedCounter, amount: int, *, actor: str, reason: str,
             raise InvalidArgument(f"{message} {NOTHING_DONE}", name=displayed.name)
         value = displayed.counter.adjust(amount, actor=actor, reason=reason, op_id=op_id)
         record.before["value"], record.after = value - amount, {"value": value}
+        record.counts = ONE_CHANGE
         logger.info(
             "counter %s: added %s, new value %s (adjusted by %s)",
             displayed.name,
@@ -99,6 +101,7 @@ def reset(displayed: DisplayedCounter, *, actor: str, reason: str, op_id: str) -
                 store=displayed.store,
             )
         record.after = {"value": displayed.initial}
+        record.counts = ONE_CHANGE
         logger.info("counter %s reset from %s by %s", displayed.name, displayed.value, actor)
         return displayed.initial
 
@@ -123,4 +126,5 @@ def delete(displayed: DisplayedCounter, *, actor: str, reason: str, op_id: str) 
                 store=displayed.store,
             )
         record.after = {"changed": True}
+        record.counts = ONE_CHANGE
         logger.info("counter %s deleted at %s by %s", displayed.name, displayed.value, actor)

@@ -13,6 +13,7 @@ from coordination import conf
 from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
+from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import InvalidArgument
@@ -105,9 +106,11 @@ def acknowledge_loss(store: str, seen: str, *, actor: str, reason: str) -> int:
             move = review.acknowledge_move(store, seen)
             if move is None:
                 record.after = {"acknowledged": 0}
+                record.counts = ONE_SKIPPED
                 return 0
             record.before = {"address": move.address, **move.counts}
             record.after = {"acknowledged": 1}
+            record.counts = ONE_CHANGE
             return 1
         if not store.isprintable() or not re.fullmatch("[0-9]{1,18}-[0-9]{1,9}", seen):
             raise InvalidArgument(
@@ -123,4 +126,5 @@ def acknowledge_loss(store: str, seen: str, *, actor: str, reason: str) -> int:
         )
         acknowledged = int(updated.status.split()[1])
         record.after = {"acknowledged": acknowledged}
+        record.counts = ActionCounts(changed=acknowledged) if acknowledged else ONE_SKIPPED
         return acknowledged

@@ -6,7 +6,7 @@ from django.utils.translation import ngettext_lazy
 
 from coordination.admin_base.operator_actions import (
     ActionAttempt,
-    ActionResult,
+    ActionMessage,
     AdminAction,
     operator_action,
 )
@@ -43,12 +43,12 @@ def _expected(attempt: ActionAttempt) -> ExpectedLockState:
     ),
     preview=_holder_tokens,
 )
-def request_release(attempt: ActionAttempt, lock: ExpectedLockState) -> ActionResult:
+def request_release(attempt: ActionAttempt, lock: ExpectedLockState) -> ActionMessage:
     """Ask the holders of a lock to release it."""
     count = operations.request_revoke(lock, **attempt.audit)
     if not count:
         text = _("The lock is no longer held, so no request was sent.")
-        return ActionResult(text, changed=False)
+        return ActionMessage(text)
     text = (
         _("The holder was asked to release the lock. Lease renewal stops in {seconds} s.")
         if count == 1
@@ -56,7 +56,7 @@ def request_release(attempt: ActionAttempt, lock: ExpectedLockState) -> ActionRe
             "{count} holders were asked to release the lock. Lease renewal stops in {seconds} s."
         )
     )
-    return ActionResult(format_lazy(text, count=count, seconds=GRACE_S))
+    return ActionMessage(format_lazy(text, count=count, seconds=GRACE_S))
 
 
 @operator_action(
@@ -66,15 +66,15 @@ def request_release(attempt: ActionAttempt, lock: ExpectedLockState) -> ActionRe
     preview=_holder_tokens,
     confirm=lambda _attempt, lock: max(lock.tokens, default=0),
 )
-def force_release(attempt: ActionAttempt, lock: ExpectedLockState) -> ActionResult:
+def force_release(attempt: ActionAttempt, lock: ExpectedLockState) -> ActionMessage:
     """Take a lock from its holders. The result's value is their tokens."""
     tokens = [str(token) for token in operations.force_release(lock, **attempt.audit)]
     if not tokens:
         text = _("The lock is no longer held, so nothing was released.")
-        return ActionResult(text, changed=False)
+        return ActionMessage(text)
     text = ngettext_lazy(
         "Force-released token {tokens}. The next grant will have a higher token.",
         "Force-released tokens {tokens}. The next grant will have a higher token.",
         len(tokens),
     )
-    return ActionResult(format_lazy(text, tokens=", ".join(tokens)), value=tokens)
+    return ActionMessage(format_lazy(text, tokens=", ".join(tokens)), value=tokens)

@@ -17,6 +17,9 @@ from coordination.admin_base.model_admins import (
     ReadOnlyAdmin,
     StatusFilter,
 )
+from coordination.admin_base.operator_actions import ActionAttempt
+from coordination.audit.actions import Action
+from coordination.audit.results import ActionResult
 from coordination.locks.observe.record_lookups import IN_USE_OR_VIOLATED, has_name, held_duration
 from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.translatable import Text
@@ -144,6 +147,17 @@ class LockRecordAdmin(InterventionAdmin):
             return "0"
         text = _("{count}, next {owner}")
         return display_value(text.format(count=record.waiting, owner=record.waiters[0]["owner"]))
+
+    def changed_values(self, attempt: ActionAttempt, result: ActionResult) -> dict[str, Any]:
+        if attempt.action is not Action.FORCE_RELEASE_LOCK:
+            return {}
+        holders = [
+            each for each in attempt.record.holders if str(each["token"]) not in result.value
+        ]
+        if holders:  # the observer has recorded the next grant
+            return {}
+        free = {"owner": "", "holding": 0, "holders": [], "held": None, "until": None}
+        return free | {"last_end": "forced"}
 
     def confirmation_row(self, row: Any) -> dict[str, Any]:
         return {"kind": LOCK.text(row, "kind")}

@@ -8,6 +8,7 @@ from typing import Any, Never
 from coordination import registry
 from coordination.audit.actions import Action
 from coordination.audit.api import RunningIntervention, intervention
+from coordination.audit.results import ActionCounts
 from coordination.exceptions import CoordinationError
 from coordination.kernel import durations
 from coordination.kernel.names import Name
@@ -135,6 +136,7 @@ class LockFunction:
                 resource, call=call, result_ttl_ms=RESULT_TTL_MS, **details
             )
             record.after = {"released_tokens": tokens}
+            record.counts = ActionCounts(changed=len(tokens))
             return tokens
 
     def request_revoke(
@@ -170,6 +172,7 @@ class LockFunction:
                 resource, grace_ms=grace_ms, **details
             )
             record.after = {"holders_asked": count}
+            record.counts = ActionCounts(changed=count)
             return count
 
 

@@ -18,6 +18,7 @@ from coordination.admin_base.error_messages import NOTHING_DONE
 from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import RunningIntervention, intervention, system_user
+from coordination.audit.results import ONE_CHANGE, ActionCounts
 from coordination.exceptions import InvalidArgument, NotOwner, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.reprs import short_repr
 from coordination.locks.api import lock
@@ -67,6 +68,7 @@ def request_revoke(expected: ExpectedLockState, *, actor: str, reason: str) -> i
             kind=expected.kind,
         )
         record.after = {"holders_asked": count}
+        record.counts = ActionCounts(changed=count)
         logger.info(
             "%s %s: %s holder(s) were asked to release it (requested by %s)",
             expected.kind,
@@ -89,6 +91,7 @@ def force_release(expected: ExpectedLockState, *, actor: str, reason: str) -> li
             expected.name, using=expected.store, reason=reason, actor=actor, kind=expected.kind
         )
         record.after = {"released_tokens": tokens}
+        record.counts = ActionCounts(changed=len(tokens))
         logger.info(
             "%s %s: tokens %s were force-released by %s",
             expected.kind,
@@ -213,4 +216,5 @@ def raise_floor(to: str, *, sources: tuple[str, ...] = (), reason: str = "") -> 
         floor = max(lock_store(each).highest_token() for each in source_aliases) + MOVE_MARGIN_US
         target.raise_tokens(floor)
         record.before["sources"], record.after = source_aliases, {"floor": floor}
+        record.counts = ONE_CHANGE
         return RaisedTokenFloor(store=to, floor=floor, sources=source_aliases)

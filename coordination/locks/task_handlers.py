@@ -8,6 +8,7 @@ from typing import Any
 from coordination import conf, registry
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
+from coordination.audit.results import ActionCounts
 from coordination.celery_support import signatures
 from coordination.exceptions import InvalidArgument, NotOwner
 from coordination.kernel import durations, names
@@ -198,6 +199,7 @@ def force_release(
             resource, call=call, result_ttl_ms=conf.current().op_id_ttl_ms, **details
         )
         record.after = {"released_tokens": tokens}
+        record.counts = ActionCounts(changed=len(tokens))
     return {"tokens": tokens}
 
 

@@ -10,6 +10,7 @@ from coordination import conf
 from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
+from coordination.audit.results import ActionCounts
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.kernel.text_sanitizer import note_text
 from coordination.observing.records import Violation
@@ -37,4 +38,5 @@ def acknowledge(violations: Sequence[int], *, actor: str, reason: str) -> int:
                 acknowledged_at=Now(), acknowledged_by=actor, acknowledged_reason=reason
             )
         record.after = {"acknowledged": count}
+        record.counts = ActionCounts(changed=count)
         return count

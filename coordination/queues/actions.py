@@ -2,28 +2,30 @@
 
 from collections.abc import Mapping
 
-from django.contrib import messages
 from django.core.exceptions import BadRequest
 from django.utils.functional import lazy
 from django.utils.text import format_lazy
 from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
+from coordination import conf
 from coordination.admin_base.error_messages import describe_error
 from coordination.admin_base.operator_actions import (
     ActionAttempt,
     ActionInputError,
-    ActionResult,
+    ActionMessage,
     AdminAction,
     OperatorAction,
     operator_action,
     posted_number,
 )
 from coordination.audit.actions import Action
+from coordination.audit.results import ActionResult
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.queues import operations
 from coordination.queues.bulk.steps import STEP_SIZE
-from coordination.queues.bulk.tables import BulkAction, BulkState
+from coordination.queues.bulk.tables import BulkAction
+from coordination.queues.observe import sampler
 from coordination.queues.observe.records import QueueRecord
 from coordination.queues.operations import BULK_ACTIONS, BulkRequest, QueueRef
 from coordination.queues.result_texts import describe_progress, describe_selection
@@ -36,6 +38,16 @@ def queue_ref(attempt: ActionAttempt) -> QueueRef:
     return QueueRef(store=attempt.store, name=attempt.name)
 
 
+def resample(attempt: ActionAttempt, result: ActionResult) -> None:
+    """Refresh the recorded statistics of the queues that an action has changed."""
+    names = [attempt.name, attempt.form.get("to", "").strip()]
+    if result.value is not None:
+        _selected, applied = result.value
+        names += [each.queue for each in applied.bulk]
+    using = conf.current().transactions.using
+    sampler.resample(using, attempt.store, [name for name in names if name.isprintable()])
+
+
 @operator_action(
     Action.PAUSE_QUEUE,
     queue_ref,
@@ -46,19 +58,19 @@ def queue_ref(attempt: ActionAttempt) -> QueueRef:
         fields={"consuming": "1"},
     ),
 )
-def pause(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
+def pause(attempt: ActionAttempt, queue: QueueRef) -> ActionMessage:
     """Pause publishing, consuming or both."""
     publishing, consuming = (attempt.form.get(each) == "1" for each in ("publishing", "consuming"))
     if not operations.pause(queue, publishing=publishing, consuming=consuming, **attempt.audit):
         text = _("Nothing was changed: the queue is already paused in this way.")
-        return ActionResult(text)
+        return ActionMessage(text)
     if not publishing:
         text = _("Paused consuming. Consumers can still settle messages in flight.")
     elif not consuming:
         text = _("Paused publishing. Queued messages are still delivered.")
     else:
         text = _("Paused publishing and consuming. Consumers can still settle messages in flight.")
-    return ActionResult(text)
+    return ActionMessage(text)
 
 
 @operator_action(
@@ -68,11 +80,11 @@ def pause(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
         "resume", _("Resume"), applies=lambda row: row.consuming_paused or row.publishing_paused
     ),
 )
-def resume(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
+def resume(attempt: ActionAttempt, queue: QueueRef) -> ActionMessage:
     """Resume publishing and consuming."""
     if operations.resume(queue, **attempt.audit):
-        return ActionResult(_("Resumed publishing and consuming."))
-    return ActionResult(_("The queue was not paused."))
+        return ActionMessage(_("Resumed publishing and consuming."))
+    return ActionMessage(_("The queue was not paused."))
 
 
 def posted_selection(
@@ -138,7 +150,7 @@ def _on_selection(verb: BulkAction, *admin: AdminAction) -> OperatorAction:
         preview=lambda attempt: preview(_selection(attempt), verb),
         confirm=None if verb is BulkAction.REDRIVE else lambda _attempt, shown: shown,
     )
-    def action(attempt: ActionAttempt, shown: int) -> ActionResult:
+    def action(attempt: ActionAttempt, shown: int) -> ActionMessage:
         try:
             selection = _selection(attempt)
         except CoordinationError as error:
@@ -149,13 +161,8 @@ def _on_selection(verb: BulkAction, *admin: AdminAction) -> OperatorAction:
             )
         op, to = attempt.form.get("op", ""), attempt.form.get("to", "").strip()
         result = apply(selection, verb, op=op, at_most=shown, to=to, **attempt.audit)
-        states = {each.state for each in result.bulk}
-        if result.error is not None or states & {BulkState.FAILED, BulkState.STOPPED}:
-            level = messages.ERROR
-        else:
-            level = messages.WARNING if BulkState.RUNNING in states else messages.SUCCESS
         text = lazy(describe_selection, str)(selection, verb, result)
-        return ActionResult(text, level=level, value=(selection, result))
+        return ActionMessage(text, value=(selection, result))
 
     return action
 
@@ -186,21 +193,21 @@ def on_whole_queue(verb: BulkAction) -> OperatorAction:
     confirm = None if verb is BulkAction.REDRIVE else lambda _attempt, shown: shown
 
     @operator_action(BULK_ACTIONS[verb], _shown_count, confirm=confirm)
-    def action(attempt: ActionAttempt, shown: int) -> ActionResult:
+    def action(attempt: ActionAttempt, shown: int) -> ActionMessage:
         op, to = attempt.form.get("op", ""), attempt.form.get("to", "").strip()
         request = BulkRequest(op=op, verb=verb, place=queue_ref(attempt), at_most=shown, to=to)
-        return ActionResult(describe_progress(operations.start_bulk(request, **attempt.audit)))
+        return ActionMessage(describe_progress(operations.start_bulk(request, **attempt.audit)))
 
     return action
 
 
 @operator_action(Action.RESUME_BULK, lambda attempt: attempt.form.get("op", ""), needs_reason=False)
-def resume_bulk(attempt: ActionAttempt, op: str) -> ActionResult:
+def resume_bulk(attempt: ActionAttempt, op: str) -> ActionMessage:
     """Resume a bulk operation that has stopped or stalled."""
-    return ActionResult(describe_progress(operations.resume_bulk(op, actor=attempt.actor)))
+    return ActionMessage(describe_progress(operations.resume_bulk(op, actor=attempt.actor)))
 
 
 @operator_action(Action.STOP_BULK, lambda attempt: attempt.form.get("op", ""), needs_reason=False)
-def stop_bulk(attempt: ActionAttempt, op: str) -> ActionResult:
+def stop_bulk(attempt: ActionAttempt, op: str) -> ActionMessage:
     """Stop a bulk operation."""
-    return ActionResult(describe_progress(operations.stop_bulk(op, actor=attempt.actor)))
+    return ActionMessage(describe_progress(operations.stop_bulk(op, actor=attempt.actor)))

@@ -1,6 +1,7 @@
 """Django admin pages for queues, messages and bulk operations."""
 
 import hashlib
+from importlib import import_module
 from typing import Any
 
 from django.contrib import admin
@@ -15,6 +16,9 @@ from coordination.admin_base.model_admins import (
     ReadOnlyAdmin,
     StatusFilter,
 )
+from coordination.admin_base.operator_actions import ActionAttempt
+from coordination.audit.actions import Action
+from coordination.audit.results import ActionResult
 from coordination.queues.bulk.tables import QueueSweep
 from coordination.queues.observe.records import QueueRecord
 from coordination.translatable import Text
@@ -189,6 +193,11 @@ class QueueRecordAdmin(InterventionAdmin):
         )
         return display_value(", ".join(str(label) for applies, label in conditions if applies))
 
+    def changed_values(self, attempt: ActionAttempt, result: ActionResult) -> dict[str, Any]:
+        """Refresh the records themselves, because an action changes related queues too."""
+        import_module(self.actions_module).resample(attempt, result)
+        return {}
+
     def posted_form(self, request: HttpRequest, row: Any) -> dict[str, str]:
         """Add an idempotency key, so that submitting the page twice acts only once.
 
@@ -229,6 +238,9 @@ class MessageRecordAdmin(InterventionAdmin):
     def audit_target(self, row: Any) -> tuple[str, dict[str, str]]:
         store, _space, name = row.key.partition(" ")
         return name, {"store": store, "message_id": row.message}
+
+    def changed_values(self, attempt: ActionAttempt, result: ActionResult) -> dict[str, Any]:
+        return {"state": "purged" if attempt.action is Action.DISCARD_MESSAGE else "moved"}
 
     def confirmation_row(self, row: Any) -> dict[str, Any]:
         return {name: MESSAGE.text(row, name) for name in ("state", "error")}

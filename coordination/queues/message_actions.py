@@ -5,14 +5,13 @@ The attempt names the queue in which the operator saw the message.
 
 from dataclasses import replace
 
-from django.contrib import messages
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination.admin_base.operator_actions import (
     ActionAttempt,
     ActionInputError,
-    ActionResult,
+    ActionMessage,
     AdminAction,
     operator_action,
 )
@@ -22,9 +21,9 @@ from coordination.queues.actions import queue_ref
 from coordination.queues.operations import QueueRef
 
 
-def _unavailable(attempt: ActionAttempt) -> ActionResult:
+def _unavailable(attempt: ActionAttempt) -> ActionMessage:
     text = _("The message is no longer in {queue}, or is reserved, so nothing was done.")
-    return ActionResult(format_lazy(text, queue=attempt.name), level=messages.WARNING)
+    return ActionMessage(format_lazy(text, queue=attempt.name))
 
 
 @operator_action(
@@ -36,7 +35,7 @@ def _unavailable(attempt: ActionAttempt) -> ActionResult:
         applies=lambda row: row.source and row.state == "waiting",
     ),
 )
-def requeue(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
+def requeue(attempt: ActionAttempt, queue: QueueRef) -> ActionMessage:
     """Move a dead letter back to its source queue."""
     source = replace(queue, name=attempt.record.source)
     if attempt.in_admin and not source.name:
@@ -44,16 +43,16 @@ def requeue(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
     if not operations.requeue(source, attempt.record.message, **attempt.audit):
         return _unavailable(attempt)
     text = _("Requeued to {queue}. The attempt count was reset.")
-    return ActionResult(format_lazy(text, queue=source.name))
+    return ActionMessage(format_lazy(text, queue=source.name))
 
 
 @operator_action(Action.MOVE_MESSAGE, queue_ref)
-def move(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
+def move(attempt: ActionAttempt, queue: QueueRef) -> ActionMessage:
     """Move a message to another queue in the same store."""
     to = attempt.form.get("to", "").strip()
     if not operations.move(queue, attempt.record.message, to=to, **attempt.audit):
         return _unavailable(attempt)
-    return ActionResult(format_lazy(_("Moved to {queue}. The attempt count was reset."), queue=to))
+    return ActionMessage(format_lazy(_("Moved to {queue}. The attempt count was reset."), queue=to))
 
 
 @operator_action(
@@ -61,9 +60,9 @@ def move(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
     queue_ref,
     AdminAction("discard", _("Delete messages"), applies=lambda row: row.state == "waiting"),
 )
-def discard(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
+def discard(attempt: ActionAttempt, queue: QueueRef) -> ActionMessage:
     """Delete a message."""
     if not operations.discard(queue, attempt.record.message, **attempt.audit):
         return _unavailable(attempt)
     text = _("The message was deleted from {queue}.")
-    return ActionResult(format_lazy(text, queue=queue.name))
+    return ActionMessage(format_lazy(text, queue=queue.name))

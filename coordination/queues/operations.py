@@ -18,6 +18,7 @@ from coordination import conf
 from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import RunningIntervention, intervention
+from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
 from coordination.connections.django_db.deadlines import translate_timeouts
 from coordination.connections.django_db.errors import DatabaseOutcomeUnknown, DatabaseUnavailable
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
@@ -25,7 +26,7 @@ from coordination.kernel.reprs import short_repr
 from coordination.kernel.text_sanitizer import note_text
 from coordination.queues.api import Queue, queue
 from coordination.queues.bulk import runner
-from coordination.queues.bulk.auditing import queue_intervention
+from coordination.queues.bulk.auditing import bulk_counts, bulk_problem, queue_intervention
 from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
 from coordination.queues.client.options import check_count
 from coordination.queues.core.types import (
@@ -176,9 +177,11 @@ def _set_paused(
     record.before |= before
     if before == after:
         record.after = after
+        record.counts = ActionCounts()
         return False
     ref.queue.pause(publishing=publishing, consuming=consuming, actor=actor, reason=reason)
     record.after = after
+    record.counts = ONE_CHANGE
     action = "paused" if publishing or consuming else "resumed"
     logger.info("queue %s on %s %s by %s", ref.name, ref.store, action, actor)
     return True
@@ -213,7 +216,7 @@ def start_bulk(
         BULK_ACTIONS[request.verb], ref.store, ref.name, actor=actor, reason=reason, **details
     ) as record:
         row = _start_bulk(request, actor=actor, reason=reason, within_s=within_s)
-        record.after = _progress(row)
+        _report_progress(record, row)
         return row
 
 
@@ -269,13 +272,15 @@ def resume_bulk(op: str, *, actor: str, within_s: float = INLINE_RUN_S) -> Queue
         record.before = {"store": row.store, "queue": row.queue, **_progress(row)}
         if runner.resume(op):
             logger.info("%s of queue %s resumed by %s", row.verb, row.queue, actor)
-        steps = row.steps
+        steps, was_done = row.steps, row.state == BulkState.DONE
         with _under_way():
             error = runner.advance(op, within_s=within_s)
             row = get_bulk(op)
         if error is not None and row.steps == steps:
             raise error
-        record.after = _progress(row)
+        _report_progress(record, row)
+        if was_done:
+            record.counts = ActionCounts()
         return row
 
 
@@ -285,11 +290,12 @@ def stop_bulk(op: str, *, actor: str) -> QueueSweep:
         require_actor(actor)
         row = get_bulk(op)
         record.before = {"store": row.store, "queue": row.queue, **_progress(row)}
-        if runner.stop(op, actor=actor):
+        if was_running := runner.stop(op, actor=actor):
             logger.info("%s of queue %s stopped by %s", row.verb, row.queue, actor)
         with _under_way():
             row = get_bulk(op)
         record.after = _progress(row)
+        record.counts = ONE_CHANGE if was_running else ONE_SKIPPED
         return row
 
 
@@ -313,6 +319,12 @@ def _under_way() -> Iterator[None]:
         raise DatabaseOutcomeUnknown(
             str(error), store=error.store, reason=error.reason
         ) from error.__cause__
+
+
+def _report_progress(record: RunningIntervention, row: QueueSweep) -> None:
+    record.after = _progress(row)
+    record.counts = bulk_counts([row])
+    record.problem = bulk_problem([row])
 
 
 def _progress(row: QueueSweep) -> dict[str, Any]:
@@ -357,6 +369,7 @@ def discard(ref: QueueRef, message: str, *, actor: str, reason: str) -> bool:
         _require_metadata(actor, reason)
         done = ref.queue.purge(only=message, actor=actor, reason=reason)
         record.after = {"messages": done}
+        record.counts = ONE_CHANGE if done else ONE_SKIPPED
         return _log_if_done("deleted", ref, message, done, actor)
 
 
@@ -370,6 +383,7 @@ def requeue(ref: QueueRef, message: str, *, actor: str, reason: str) -> bool:
         _require_metadata(actor, reason)
         done = ref.queue.redrive(only=message, actor=actor, reason=reason)
         record.after = {"messages": done}
+        record.counts = ONE_CHANGE if done else ONE_SKIPPED
         return _log_if_done("redriven", ref, message, done, actor)
 
 
@@ -383,6 +397,7 @@ def move(ref: QueueRef, message: str, *, to: str, actor: str, reason: str) -> bo
         _require_metadata(actor, reason)
         done = ref.queue.move(to, only=message, actor=actor, reason=reason)
         record.after = {"messages": done}
+        record.counts = ONE_CHANGE if done else ONE_SKIPPED
         return _log_if_done(f"moved to {to}", ref, message, done, actor)
 
 

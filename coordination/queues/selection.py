@@ -15,9 +15,10 @@ from typing import Final
 from django.core import signing
 
 from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.audit.results import ActionCounts
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.queues import operations
-from coordination.queues.bulk.auditing import queue_intervention
+from coordination.queues.bulk.auditing import bulk_counts, bulk_problem, queue_intervention
 from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.core.types import (
@@ -116,6 +117,15 @@ class SelectionResult:
         """The number of messages affected so far."""
         picked = sum(outcome is PickOutcome.DONE for _, outcome in self.outcomes)
         return picked + sum(each.done for each in self.bulk)
+
+    @property
+    def counts(self) -> ActionCounts:
+        """The counts of the operator's action."""
+        if self.bulk:
+            return bulk_counts(self.bulk)
+        gone = sum(outcome is PickOutcome.GONE for _, outcome in self.outcomes)
+        remaining = len(self.outcomes) - self.done - gone
+        return ActionCounts(changed=self.done, skipped=gone, remaining=remaining)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -232,6 +242,8 @@ def apply(
         record.after = {"messages": result.done}
         if result.bulk:
             record.after |= {"bulk_operations": {each.op: each.state for each in result.bulk}}
+        record.counts = result.counts
+        record.problem = bulk_problem(result.bulk)
         record.error = result.error
         return result
 

@@ -1,9 +1,7 @@
 """The actions on transactions that the admin and the dashboard offer."""
 
-from dataclasses import replace
 from operator import attrgetter
 
-from django.contrib import messages
 from django.utils.text import format_lazy
 from django.utils.translation import get_language, ngettext_lazy
 from django.utils.translation import gettext_lazy as _
@@ -11,31 +9,22 @@ from django.utils.translation import gettext_lazy as _
 from coordination.admin_base.operator_actions import (
     ActionAttempt,
     ActionInputError,
-    ActionResult,
+    ActionMessage,
     AdminAction,
     operator_action,
     posted_number,
 )
 from coordination.audit.actions import Action
 from coordination.transactions import operations
-from coordination.transactions.diagnostics import remaining_work
-from coordination.transactions.diagnostics.remaining_work import RemainingWork
+from coordination.transactions.diagnostics.remaining_work import RemainingWork, RemainingWorkCheck
 from coordination.transactions.recovery import manual_steps, uncertain_pivots
-from coordination.translatable import join_sentences
+from coordination.translatable import Text, join_sentences
 
 _gid = attrgetter("name")
 
 
-def _remaining(gid: str) -> RemainingWork:
-    return remaining_work.of_transaction(gid, language=get_language())
-
-
-def _with_remaining(result: ActionResult, remaining: RemainingWork) -> ActionResult:
-    """Add what is left to do. An action that leaves rows locked has failed."""
-    if not remaining.text:
-        return result
-    level = max(result.level, messages.ERROR if remaining.locked else messages.WARNING)
-    return replace(result, text=join_sentences(result.text, remaining.text), level=level)
+def _with_remaining(text: Text, remaining: RemainingWork) -> ActionMessage:
+    return ActionMessage(join_sentences(text, remaining.text) if remaining.text else text)
 
 
 @operator_action(
@@ -44,30 +33,31 @@ def _with_remaining(result: ActionResult, remaining: RemainingWork) -> ActionRes
     AdminAction("retry_now", _("Retry now"), applies=lambda row: row.ended_at is None),
     needs_reason=False,
 )
-def retry(attempt: ActionAttempt, gid: str) -> ActionResult:
+def retry(attempt: ActionAttempt, gid: str) -> ActionMessage:
     """Finish a transaction now, or say what it waits for. This action is idempotent."""
     reason = attempt.reason if attempt.in_admin else "retried from the dashboard"
-    was_unfinished = operations.retry_now([gid], actor=attempt.actor, reason=reason)
-    remaining = _remaining(gid)
+    check = RemainingWorkCheck(gid, get_language())
+    was_unfinished = operations.retry_now([gid], actor=attempt.actor, reason=reason, check=check)
+    remaining = check.found
     if remaining.locked:
-        return _with_remaining(ActionResult(_("The retry could not free the rows.")), remaining)
+        return _with_remaining(_("The retry could not free the rows."), remaining)
     if was_unfinished and remaining.text:
-        return _with_remaining(ActionResult(_("Retried the pending requests.")), remaining)
+        return _with_remaining(_("Retried the pending requests."), remaining)
     if was_unfinished:
-        return ActionResult(_("The transaction has finished, and its rows are free."))
+        return ActionMessage(_("The transaction has finished, and its rows are free."))
     text = _("The transaction has already finished, so there is nothing to retry.")
-    return ActionResult(text, changed=False)
+    return ActionMessage(text)
 
 
 @operator_action(Action.RETRY_ALL_TRANSACTIONS, _gid, needs_reason=False)
-def retry_all(attempt: ActionAttempt, _gid: str) -> ActionResult:
+def retry_all(attempt: ActionAttempt, _gid: str) -> ActionMessage:
     """Retry all unfinished transactions."""
-    count = operations.retry_all_now(actor=attempt.actor, reason="retried all from the dashboard")
-    remaining = remaining_work.of_all()
-    if not count and not remaining.locked:
-        return ActionResult(_("No transaction has pending requests."))
+    reason, check = "retried all from the dashboard", RemainingWorkCheck()
+    count = operations.retry_all_now(actor=attempt.actor, reason=reason, check=check)
+    if not count and not check.found.locked:
+        return ActionMessage(_("No transaction has pending requests."))
     text = format_lazy(_("Transactions retried: {count}."), count=count)
-    return _with_remaining(ActionResult(text), remaining)
+    return _with_remaining(text, check.found)
 
 
 def _chosen_outcome(attempt: ActionAttempt) -> str:
@@ -98,18 +88,17 @@ def _chosen_outcome(attempt: ActionAttempt) -> str:
     ),
     confirm=lambda attempt, _outcome: attempt.name,
 )
-def resolve(attempt: ActionAttempt, outcome: str) -> ActionResult:
+def resolve(attempt: ActionAttempt, outcome: str) -> ActionMessage:
     """Commit or abort an in-doubt transaction. An earlier decision wins."""
-    result = operations.resolve(attempt.name, outcome=outcome, **attempt.audit)
+    check = RemainingWorkCheck(attempt.name, get_language())
+    result = operations.resolve(attempt.name, outcome=outcome, check=check, **attempt.audit)
     if result.outcome == "committed":
         now = _("The transaction is now committed.")
         already = _("Nothing was changed: the transaction was already committed.")
     else:
         now = _("The transaction is now aborted.")
         already = _("Nothing was changed: the transaction was already aborted.")
-    level = messages.SUCCESS if result.outcome == outcome else messages.ERROR
-    decision = ActionResult(now if result.changed else already, level=level)
-    return _with_remaining(decision, _remaining(attempt.name))
+    return _with_remaining(now if result.changed else already, check.found)
 
 
 def _chosen_branch(attempt: ActionAttempt) -> int:
@@ -129,11 +118,11 @@ def _chosen_branch(attempt: ActionAttempt) -> int:
     preview=lambda attempt: manual_steps.candidates(attempt.name),
     confirm=lambda attempt, _seq: attempt.name,
 )
-def mark_done_by_hand(attempt: ActionAttempt, seq: int) -> ActionResult:
+def mark_done_by_hand(attempt: ActionAttempt, seq: int) -> ActionMessage:
     """End a compensation, confirm or cancel that cannot succeed."""
     operations.mark_done_by_hand(attempt.name, branch=seq, **attempt.audit)
     text = _("Branch {seq} is marked as done by hand, and will not be retried.")
-    return ActionResult(format_lazy(text, seq=seq))
+    return ActionMessage(format_lazy(text, seq=seq))
 
 
 @operator_action(
@@ -146,10 +135,10 @@ def mark_done_by_hand(attempt: ActionAttempt, seq: int) -> ActionResult:
         applies=lambda row: row.heuristic and row.ended_at,
     ),
 )
-def acknowledge(attempt: ActionAttempt, gid: str) -> ActionResult:
+def acknowledge(attempt: ActionAttempt, gid: str) -> ActionMessage:
     """Record that the operator has dealt with a branch that contradicted the outcome."""
     count = operations.acknowledge(gid, **attempt.audit)
     text = ngettext_lazy(
         "Acknowledged {count} violation.", "Acknowledged {count} violations.", count
     )
-    return ActionResult(format_lazy(text, count=count))
+    return ActionMessage(format_lazy(text, count=count))

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
+from coordination.audit.results import ONE_CHANGE, ActionCounts
 from coordination.connections.django_db import atomic_blocks, database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
@@ -20,6 +21,7 @@ from coordination.kernel.transaction_ids import is_gid
 from coordination.transactions.core.live_commit import LiveCommit
 from coordination.transactions.core.types import OPERATOR_REASON, Outcome
 from coordination.transactions.deciding import interventions, lookup
+from coordination.transactions.diagnostics.remaining_work import RemainingWorkCheck
 from coordination.transactions.execution import action_runner
 from coordination.transactions.participants import breakers
 from coordination.transactions.recovery import (
@@ -69,11 +71,13 @@ class Resolution:
     changed: bool
 
 
-def retry_now(gids: Sequence[str], *, actor: str, reason: str) -> int:
+def retry_now(
+    gids: Sequence[str], *, actor: str, reason: str, check: RemainingWorkCheck | None = None
+) -> int:
     """Finish the transactions `gids` as far as this process can, and request their other steps.
 
     Return how many of the transactions were unfinished. Raises InvalidArgument unless `reason` has
-    at least ten characters.
+    at least ten characters. With `check`, rows that stay locked are a part of the action's result.
     """
     gids = list(gids)
     name = ", ".join(map(str, gids))
@@ -92,13 +96,16 @@ def retry_now(gids: Sequence[str], *, actor: str, reason: str) -> int:
             _advance(*(snapshot.gid for snapshot in stored))
         retried = len(unfinished) + len(commits)
         record.after = {"retried": retried}
+        record.counts = ActionCounts(changed=retried)
+        if check is not None:
+            check.add_to(record)
         return retried
 
 
-def retry_all_now(*, actor: str, reason: str) -> int:
+def retry_all_now(*, actor: str, reason: str, check: RemainingWorkCheck | None = None) -> int:
     """Reset every process's circuit breakers and retry all transactions, e.g. after an outage.
 
-    Return the number of unfinished transactions. Raises the same errors as `retry_now`.
+    Return the number of unfinished transactions. Otherwise like `retry_now`.
     """
     with intervention(
         Action.RETRY_ALL_TRANSACTIONS, object="transaction", name="", actor=actor, reason=reason
@@ -113,16 +120,21 @@ def retry_all_now(*, actor: str, reason: str) -> int:
         while gids := store().unfinished(after=after, limit=RETRY_BATCH_SIZE):
             done += retry_now(gids, actor=actor, reason=reason)
             after, record.after = gids[-1], {"retried": done}
+        record.counts = ActionCounts(changed=done)
+        if check is not None:
+            check.add_to(record)
         return done
 
 
-def resolve(gid: str, *, outcome: str, actor: str, reason: str) -> Resolution:
+def resolve(
+    gid: str, *, outcome: str, actor: str, reason: str, check: RemainingWorkCheck | None = None
+) -> Resolution:
     """Commit or abort an undecided transaction on an operator's request.
 
     The outcome can be written only once, so a decision that was stored first wins. The result
     contains the final outcome. A commit requires that every branch has voted, except for an
     external pivot that may have taken effect. That step then counts as done, without its database
-    writes.
+    writes. `check` is as for `retry_now`.
 
     Raises InvalidArgument for an unknown transaction or outcome, a missing reason, or a commit with
     missing votes. Raises OutcomeUnknown if a server failed; the call is then safe to repeat.
@@ -142,6 +154,11 @@ def resolve(gid: str, *, outcome: str, actor: str, reason: str) -> Resolution:
             resolution = _resolve(gid, requested, actor=actor, reason=reason)
         record.before["outcome"] = None if resolution.changed else resolution.outcome
         record.after = {"outcome": resolution.outcome, "changed": resolution.changed}
+        record.counts = ActionCounts(changed=int(resolution.changed))
+        if resolution.outcome != requested:
+            record.problem = f"The transaction was already {resolution.outcome}."
+        if check is not None:
+            check.add_to(record)
         return resolution
 
 
@@ -213,6 +230,7 @@ def mark_done_by_hand(gid: str, *, branch: int, actor: str, reason: str) -> None
             manual_steps.finish(snapshots[0], chosen[0], actor=actor)
             _record_action(gid, "done_by_hand", actor=actor, reason=reason, seq=chosen[0].seq)
             record.after = {"participant": chosen[0].participant, "outcome": snapshots[0].outcome}
+            record.counts = ONE_CHANGE
             _advance(gid)
 
 
@@ -250,10 +268,13 @@ def acknowledge(gid: str, *, actor: str, reason: str) -> int:
             )
         _record_action(gid, "acknowledge", actor=actor, reason=reason)
         record.after = {"acknowledged": open_before}
+        record.counts = ActionCounts(changed=open_before)
         return open_before
 
 
-def resolve_orphan(gid: str, *, outcome: str, actor: str, reason: str) -> int:
+def resolve_orphan(
+    gid: str, *, outcome: str, actor: str, reason: str, check: RemainingWorkCheck | None = None
+) -> int:
     """Commit or abort the leftover work of a transaction whose coordinator rows were lost.
 
     Return how many prepared branches and holds (capacity reserved in a counter or queue) were
@@ -287,6 +308,9 @@ def resolve_orphan(gid: str, *, outcome: str, actor: str, reason: str) -> int:
                 name=gid,
             )
         record.after = {"outcome": requested, "ended": ended}
+        record.counts = ActionCounts(changed=ended)
+        if check is not None:
+            check.add_to(record)
         return ended
 
 
@@ -420,6 +444,8 @@ def resolve_orphans(*, actor: str, reason: str) -> list[OrphanResolution]:
         record.after = {
             each.gid: {"outcome": each.outcome, "ended": each.ended} for each in resolved
         }
+        undecided = sum(each.outcome is None for each in resolved)
+        record.counts = ActionCounts(changed=len(resolved) - undecided, remaining=undecided)
         return resolved
 
 

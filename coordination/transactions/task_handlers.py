@@ -5,6 +5,7 @@ from typing import Any
 
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
+from coordination.audit.results import ActionCounts
 from coordination.celery_support import callers, signatures
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.exceptions import InvalidArgument, NotPermitted
@@ -178,20 +179,23 @@ def cancel_transaction(
         raise InvalidArgument(f"reason must be a str, not {short_repr(reason)}.")
     commit = lookup.find(gid)
     if not _is_out_of_scope(gid, commit):
-        return _cancel(gid, commit, reason)
+        return _status_response(gid, _cancel(gid, commit, reason))
     action, actor = Action.RESOLVE_TRANSACTION, callers.signer()
     with intervention(action, object="transaction", name=gid, actor=actor, reason=reason) as record:
         callers.require_action(action)
-        response = _cancel(gid, commit, f"{OPERATOR_REASON}{actor}: {reason}")
-        record.after = {"outcome": response["outcome"]}
-    return response
+        status = _cancel(gid, commit, f"{OPERATOR_REASON}{actor}: {reason}")
+        record.after = {"outcome": status.outcome}
+        record.counts = ActionCounts(changed=int(status.decided_now))
+        if status.outcome is Outcome.COMMITTED:
+            record.problem = "The transaction was already committed."
+    return _status_response(gid, status)
 
 
-def _cancel(gid: str, commit: LiveCommit | None, reason: str) -> dict[str, Any]:
+def _cancel(gid: str, commit: LiveCommit | None, reason: str) -> TransactionStatus:
     if commit is not None:
-        return _status_response(gid, interventions.decide(commit, Outcome.ABORTED, reason=reason))
+        return interventions.decide(commit, Outcome.ABORTED, reason=reason)
     status = action_runner.cancel(gid, reason=reason) if is_gid(gid) else None
-    return _status_response(gid, _require_known(gid, status))
+    return _require_known(gid, status)
 
 
 def _participant_name(branch: object) -> str:

@@ -11,8 +11,9 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
-from coordination.admin_base.operator_actions import ActionAttempt, ActionResult, confirmation_text
+from coordination.admin_base.operator_actions import ActionAttempt, confirmation_text
 from coordination.audit.actions import Action
+from coordination.audit.results import ActionResult
 from coordination.counters import actions
 from coordination.counters.core.events import counter_key
 

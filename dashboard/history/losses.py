@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from django.contrib import messages
 from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from coordination.admin_base.operator_actions import ActionAttempt, ActionResult, operator_action
+from coordination.admin_base.operator_actions import ActionAttempt, ActionMessage, operator_action
 from coordination.audit.actions import Action
 from coordination.health.abandoned.history import MOVE_ID_PREFIX
 from coordination.health.losses import acknowledge_loss, read_losses, read_moves
@@ -65,10 +64,12 @@ def _report_row(report: Mapping[str, Any]) -> dict[str, Any]:
 
 @ActionPage(named("store"), lambda _attempt: reverse_page("losses")).view
 @operator_action(Action.ACKNOWLEDGE_LOSS, lambda attempt: attempt.form.get("seen", ""))
-def acknowledge(attempt: ActionAttempt, seen: str) -> ActionResult:
+def acknowledge(attempt: ActionAttempt, seen: str) -> ActionMessage:
     """Acknowledge the findings that the page displayed. Newer findings stay open."""
     if acknowledge_loss(attempt.name, seen, **attempt.audit):
         is_move = seen.startswith(MOVE_ID_PREFIX)
-        return ActionResult(_("Acknowledged the move.") if is_move else _("Acknowledged the loss."))
+        return ActionMessage(
+            _("Acknowledged the move.") if is_move else _("Acknowledged the loss.")
+        )
     text = _("Nothing was acknowledged, because the loss changed after the page was opened.")
-    return ActionResult(text, level=messages.ERROR)
+    return ActionMessage(text)

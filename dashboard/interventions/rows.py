@@ -9,13 +9,13 @@ from typing import Any, Final, Self
 
 from django.urls import NoReverseMatch
 
-from coordination.admin_base.audit_labels import ACTION_LABELS, ENTRY_POINT_LABELS, RESULT_LABELS
+from coordination.admin_base.audit_labels import ACTION_LABELS, ENTRY_POINT_LABELS
 from coordination.audit.actions import Action
-from coordination.audit.tables import EntryStatus
 from coordination.counters.core.events import counter_key
 from coordination.security.redaction import redact_record, redact_text
 from coordination.translatable import Text
 
+from ..format.action_results import result_badge
 from ..format.links import object_url
 from ..format.timestamps import epoch_ms
 from ..package import reverse_page
@@ -25,13 +25,6 @@ FIELDS: Final = (
     *("final_status", "final_error", "final_before", "final_after"),
 )
 """The columns of `audited_actions()` that a row needs."""
-# status → (icon, hue)
-_BADGES: Final[dict[str, tuple[str, str]]] = {
-    EntryStatus.DONE: ("ok", "ok"),
-    EntryStatus.REFUSED: ("fence", "wait"),
-    EntryStatus.FAILED: ("bad", "bad"),
-    EntryStatus.IMPORTED: ("ended", "idle"),
-}
 _WITHOUT_PAGE: Final = frozenset(
     {Action.MOVE_LOCKS, Action.RETRY_ALL_TRANSACTIONS, Action.RESOLVE_ORPHAN}
 )
@@ -122,8 +115,7 @@ class InterventionRow:
     @property
     def badge(self) -> dict[str, Text]:
         """The label, icon and colour of the badge that shows the action's result."""
-        icon, hue = _BADGES.get(self.result, ("unknown", "unknown"))
-        return {"label": RESULT_LABELS.get(self.result, self.result), "icon": icon, "hue": hue}
+        return result_badge(self.result)
 
     @property
     def before_text(self) -> str:

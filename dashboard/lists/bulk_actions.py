@@ -2,25 +2,28 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from django.contrib import messages
 from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
-from coordination.admin_base.error_messages import describe_error
-from coordination.admin_base.operator_actions import ActionResult
+from coordination.admin_base import result_messages
+from coordination.audit.actions import EntryStatus
+from coordination.audit.results import ActionResult
 from coordination.exceptions import CoordinationError
 from coordination.runtime.clock import monotonic
 from coordination.translatable import Text
 
+from ..format.action_results import result_badge
 from ..package import reverse_page
 from ..web.page import render_page
 
 TIME_LIMIT_S: Final = 20
 """A bulk action starts no further rows after this long, to respond before a proxy times out."""
+_GROUPS: Final = ("failed", "skipped", "done")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,33 +42,34 @@ class RowResult:
     """What happened to one selected row."""
 
     action: RowAction
-    status: str
-    """`done`, `skipped` or `failed`."""
-    message: Text
+    result: ActionResult
+
+    @property
+    def group(self) -> str:
+        """The count of the page's summary to which the row belongs: one of `_GROUPS`."""
+        if self.result.has_failed or self.result.status is EntryStatus.PARTLY_DONE:
+            return "failed"
+        return "done" if self.result.status is EntryStatus.DONE else "skipped"
+
+    @property
+    def badge(self) -> dict[str, Text]:
+        """The label, icon and colour of the row's result."""
+        return result_badge(self.result.status)
 
 
 def run_each(actions: Sequence[RowAction]) -> list[RowResult]:
     """Run the actions in order. A failure does not stop the others."""
     deadline = monotonic() + TIME_LIMIT_S
     late = _("Not attempted, because the earlier rows took more than {seconds} s. Try again.")
-    results = []
-    for action in actions:
-        if monotonic() >= deadline:
-            results.append(RowResult(action, "failed", late.format(seconds=TIME_LIMIT_S)))
-            continue
-        try:
-            result = action.run()
-        except CoordinationError as error:
-            results.append(RowResult(action, "failed", describe_error(error)))
-        else:
-            results.append(RowResult(action, _status_of(result), result.text))
-    return results
+    too_late = result_messages.refused(late.format(seconds=TIME_LIMIT_S))
+    return [RowResult(each, _run(each) if monotonic() < deadline else too_late) for each in actions]
 
 
-def _status_of(result: ActionResult) -> str:
-    if result.level == messages.ERROR:
-        return "failed"
-    return "done" if result.changed else "skipped"
+def _run(action: RowAction) -> ActionResult:
+    try:
+        return action.run()
+    except CoordinationError as error:
+        return result_messages.failed(error)
 
 
 def render_results(
@@ -76,10 +80,7 @@ def render_results(
     `origin` is the title and URL name of the list page on which the rows were selected.
     """
     list_title, route = origin
-    groups = {
-        status: [each for each in results if each.status == status]
-        for status in ("failed", "skipped", "done")
-    }
+    counts = Counter(each.group for each in results)
     return render_page(
         request,
         "bulk_results.html",
@@ -88,6 +89,6 @@ def render_results(
         crumbs=[(list_title, reverse_page(route))],
         data={"list_url": reverse_page(route)},
         list_url=reverse_page(route),
-        results=[each for group in groups.values() for each in group],
-        counts={status: len(group) for status, group in groups.items()},
+        results=sorted(results, key=lambda each: _GROUPS.index(each.group)),
+        counts={group: counts[group] for group in _GROUPS},
     )

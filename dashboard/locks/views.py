@@ -13,8 +13,9 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
-from coordination.admin_base.operator_actions import ActionAttempt, ActionInputError, ActionResult
-from coordination.audit.actions import Action
+from coordination.admin_base.operator_actions import ActionAttempt, ActionInputError
+from coordination.audit.actions import Action, EntryStatus
+from coordination.audit.results import ActionResult
 from coordination.locks import actions
 from coordination.locks.operations import GRACE_S
 
@@ -213,7 +214,8 @@ def request_release_of_selected(request: HttpRequest, attempt: ActionAttempt) ->
     def run(lock: ActionAttempt) -> ActionResult:
         if actions.request_release.expected(lock).tokens:
             return actions.request_release.run(lock)
-        return ActionResult(_("The list showed no holder, so no request was sent."), changed=False)
+        text = _("The list showed no holder, so no request was sent.")
+        return ActionResult(status=EntryStatus.NOTHING_TO_DO, text=text)
 
     rows = [
         RowAction(name=each.name, url=_page_url(each), run=partial(run, each)) for each in locks

@@ -18,7 +18,7 @@ from coordination.kernel.text_sanitizer import unstorable_reason
 from coordination.security.redaction import redact, revealed
 
 from ..package import reverse_page
-from ..web.actions import action_view, redirect_with_message
+from ..web.actions import action_view, redirect_with_error
 from ..web.page import render_page
 from .sources import SOURCES, PayloadSource
 
@@ -36,7 +36,7 @@ def reveal(request: HttpRequest, attempt: ActionAttempt, kind: str) -> HttpRespo
                 if redact(value) != value
             ]
     except CoordinationError as error:
-        return redirect_with_message(request, url, str(error), failed=True)
+        return redirect_with_error(request, url, str(error))
     return render_page(
         request,
         "revealed.html",

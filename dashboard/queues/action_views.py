@@ -16,18 +16,17 @@ from django.views.decorators.http import require_POST
 from coordination.admin_base.error_messages import states_no_effect
 from coordination.admin_base.operator_actions import (
     ActionAttempt,
-    ActionResult,
     confirmation_text,
 )
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.admin_base.windows import RowWindow
 from coordination.audit.actions import Action
+from coordination.audit.results import ActionResult
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.queues import actions, operations
 from coordination.queues.bulk.tables import BulkAction
 from coordination.queues.core.events import queue_key
 from coordination.queues.core.types import Capability
-from coordination.queues.observe import sampler
 from coordination.queues.operations import QueueRef
 from coordination.queues.selection import (
     SCAN_MAX,
@@ -35,7 +34,6 @@ from coordination.queues.selection import (
     encode_previewed,
 )
 
-from ..database import records_alias
 from ..format.links import queue_url
 from ..format.timestamps import now_ms
 from ..lists.filters import FilterError, parse_filter
@@ -44,7 +42,7 @@ from ..web.actions import (
     action_view,
     disabled_reason,
     named,
-    redirect_with_message,
+    redirect_with_error,
     run_action,
 )
 from ..web.permissions import viewer_required
@@ -63,14 +61,8 @@ _SELECTION_ACTIONS: Final = {
 }
 
 
-def resample(attempt: ActionAttempt, _result: ActionResult, *others: str) -> None:
-    """Refresh the recorded statistics of the queues that an action changed."""
-    names = (attempt.name, attempt.form.get("to", "").strip(), *others)
-    sampler.resample(records_alias(), attempt.store, [name for name in names if name.isprintable()])
-
-
 ACTIONS: Final = ActionPage(
-    named("queue"), lambda attempt: queue_url(attempt.store, attempt.name), after=resample
+    named("queue"), lambda attempt: queue_url(attempt.store, attempt.name), after=actions.resample
 )
 
 
@@ -189,7 +181,7 @@ def export_view(request: HttpRequest, store: str, name: str = "") -> HttpRespons
         text = str(error)
         if not states_no_effect(text):
             text = _("Nothing was exported: {error}").format(error=text)
-        return redirect_with_message(request, queue_url(store, queue.name), text, failed=True)
+        return redirect_with_error(request, queue_url(store, queue.name), text)
 
 
 @action_view(_posted_action, named("queue"))
@@ -203,7 +195,7 @@ def apply_view(
 
     def after(attempt: ActionAttempt, applied: ActionResult) -> None:
         selection, result = applied.value
-        resample(attempt, applied, *(each.queue for each in result.bulk))
+        actions.resample(attempt, applied)
         if selection.ids:
             request.session[_OUTCOMES_KEY] = {
                 "url": url,

@@ -16,6 +16,7 @@ from coordination.audit.actions import Action
 from coordination.django_tasks.message_tasks import MessageTask, find_tasks, task_in_body
 from coordination.exceptions import CoordinationError
 from coordination.queues import operations
+from coordination.queues.actions import resample
 from coordination.queues.core.choices import MessageRecordState
 from coordination.queues.core.types import BATCH_MAX, PeekedMessage
 from coordination.queues.operations import QueueRef
@@ -29,7 +30,7 @@ from ..web.actions import ActionPage, disabled_reason
 from ..web.page import render_page
 from ..web.permissions import may, viewer_required
 from . import detail_queries
-from .action_views import resample, unsupported_actions
+from .action_views import unsupported_actions
 from .message_content import masked_message
 from .message_rows import MessageRow
 

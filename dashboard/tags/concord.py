@@ -17,7 +17,7 @@ from coordination.translatable import Text
 
 from ..database import QueryTimeoutError
 from ..event_log.freshness import read_freshness
-from ..format import humanize, labels, links
+from ..format import action_results, humanize, labels, links
 from ..format.timestamps import now_ms
 from ..limits import COUNT_MAX
 from ..lists import row_templates
@@ -44,6 +44,7 @@ register.filter("route", route_name)
 register.filter("thousands", humanize.number)
 register.simple_tag(asset_url, name="asset")
 register.simple_tag(other_languages)
+register.simple_tag(action_results.note_style)
 register.simple_tag(links.object_url, name="object_of")
 register.simple_tag(links.message_url, name="message_of")
 register.simple_tag(links.queue_url, name="queue_of")

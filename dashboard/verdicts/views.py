@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 from django.views.decorators.http import require_safe
 
-from coordination.admin_base.operator_actions import ActionAttempt, ActionResult, operator_action
+from coordination.admin_base.operator_actions import ActionAttempt, ActionMessage, operator_action
 from coordination.audit.actions import Action
 from coordination.observing.guarantee_checks.comparisons import BATCH_WITHIN_S
 from coordination.observing.operations import acknowledge as acknowledge_violations
@@ -79,11 +79,11 @@ def _displayed_ids(attempt: ActionAttempt) -> list[int]:
 
 @ActionPage(named("violation"), lambda attempt: reverse_page("verdict", attempt.name)).view
 @operator_action(Action.ACKNOWLEDGE_VIOLATION, _displayed_ids)
-def acknowledge(attempt: ActionAttempt, ids: list[int]) -> ActionResult:
+def acknowledge(attempt: ActionAttempt, ids: list[int]) -> ActionMessage:
     """Acknowledge the violations that the page displayed. Newer violations stay open."""
     count = acknowledge_violations(ids, **attempt.audit)
     text = ngettext("Acknowledged {count} violation.", "Acknowledged {count} violations.", count)
-    return ActionResult(text.format(count=count))
+    return ActionMessage(text.format(count=count))
 
 
 def summarize(record: VerdictRow, now: int, *, is_data_stale: bool) -> Text:

@@ -17,17 +17,17 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_POST
 
+from coordination.admin_base import result_messages
 from coordination.admin_base.access import refusal_cause, request_origin
-from coordination.admin_base.error_messages import describe_error
 from coordination.admin_base.operator_actions import (
     ActionAttempt,
     ActionInputError,
-    ActionResult,
     OperatorAction,
     confirmation_text,
 )
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.audit.actions import Action
+from coordination.audit.results import ActionResult
 from coordination.exceptions import CoordinationError
 from coordination.translatable import Text
 
@@ -56,7 +56,7 @@ def check_form(action: OperatorAction, attempt: ActionAttempt) -> None:
 def refuse(attempt: ActionAttempt, url: str, cause: Text | Exception) -> HttpResponse:
     """Record the action as rejected in the audit log, and show `cause` on the page at `url`."""
     attempt.record_refusal(cause)
-    return redirect_with_message(attempt.request, url, str(cause), failed=True)
+    return redirect_with_error(attempt.request, url, str(cause))
 
 
 def run_action(
@@ -71,9 +71,9 @@ def run_action(
     except ActionInputError as error:
         return refuse(attempt, url, error.args[0])
     except CoordinationError as error:
-        result = ActionResult(describe_error(error), level=messages.ERROR)
-    failed = result.level == messages.ERROR
-    return redirect_with_message(attempt.request, url, str(result.text), failed=failed)
+        result = result_messages.failed(error)
+    messages.add_message(attempt.request, result_messages.message_level(result), str(result.text))
+    return _see_other(url)
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,11 +160,13 @@ def disabled_reason(request: HttpRequest, action: Action, otherwise: str = "") -
     return str(refusal_cause(request.user, action)) or otherwise
 
 
-def redirect_with_message(
-    request: HttpRequest, url: str, text: str, *, failed: bool = False
-) -> HttpResponse:
-    """Redirect to `url` and display `text` there as a success or error message."""
-    (messages.error if failed else messages.success)(request, text)
+def redirect_with_error(request: HttpRequest, url: str, text: str) -> HttpResponse:
+    """Redirect to `url` and display `text` there as an error message."""
+    messages.error(request, text)
+    return _see_other(url)
+
+
+def _see_other(url: str) -> HttpResponse:
     response = HttpResponseRedirect(url)
     response.status_code = HTTPStatus.SEE_OTHER
     return response

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from django.contrib import messages
 from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from coordination.admin_base.operator_actions import ActionAttempt, ActionResult, operator_action
+from coordination.admin_base.operator_actions import ActionAttempt, ActionMessage, operator_action
 from coordination.audit.actions import Action
 from coordination.beats.operations import dismiss_beat
 from coordination.beats.repository import read_beats
@@ -55,9 +54,9 @@ def beat_list(request: HttpRequest) -> HttpResponse:
 
 @ActionPage(named("beat"), lambda _attempt: reverse_page("beats")).view
 @operator_action(Action.DISMISS_BEAT, lambda _attempt: None)
-def dismiss(attempt: ActionAttempt, _expected: None) -> ActionResult:
+def dismiss(attempt: ActionAttempt, _expected: None) -> ActionMessage:
     """Dismiss a beat, unless its alarm has ended since the page was opened."""
     if dismiss_beat(attempt.name, **attempt.audit):
-        return ActionResult(_("Dismissed the beat's alarm."))
+        return ActionMessage(_("Dismissed the beat's alarm."))
     text = _("Nothing was dismissed, because the beat is running or was dismissed already.")
-    return ActionResult(text, level=messages.ERROR)
+    return ActionMessage(text)

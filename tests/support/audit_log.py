@@ -1,17 +1,23 @@
 """Writes, reads and tampers with the audit log."""
 
+from contextlib import contextmanager
+
 from django.db import connection, transaction
 
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
+from coordination.audit.results import ONE_CHANGE
 from coordination.audit.tables import AuditEntry
 
 WHO = {"actor": "alice", "reason": "the holder is stuck"}
 
 
+@contextmanager
 def pausing(name="mail", **options):
-    """Return an intervention that does nothing itself."""
-    return intervention(Action.PAUSE_QUEUE, object="queue", name=name, **WHO | options)
+    """Return an intervention that reports one change."""
+    with intervention(Action.PAUSE_QUEUE, object="queue", name=name, **WHO | options) as record:
+        yield record
+        record.counts = ONE_CHANGE
 
 
 def outcomes():

@@ -7,14 +7,14 @@ from django.utils.translation import ngettext_lazy
 
 from coordination.admin_base.operator_actions import (
     ActionAttempt,
-    ActionResult,
+    ActionMessage,
     AdminAction,
     operator_action,
 )
 from coordination.admin_base.task_actions import (
     TaskChange,
     audit_name,
-    bulk_result,
+    bulk_message,
     posted_task_ids,
 )
 from coordination.audit.actions import Action
@@ -58,7 +58,7 @@ CHANGES: Final = {
 }
 
 
-def _change_tasks(attempt: ActionAttempt, ids: list[str]) -> ActionResult:
+def _change_tasks(attempt: ActionAttempt, ids: list[str]) -> ActionMessage:
     change = CHANGES[attempt.action]
     located = in_each(
         lambda using: dict(messages(using).filter(pk__in=ids).values_list("pk", "task_id"))
@@ -73,12 +73,12 @@ def _change_tasks(attempt: ActionAttempt, ids: list[str]) -> ActionResult:
         attempt.action,
         {using: list(rows) for using, rows in located.found.items() if rows},
         states=change.states,
+        missing=len(ids) - len(task_ids),
         before={"task_id": task_ids[0]} if len(task_ids) == 1 else {},
         name=audit_name(task_ids),
         **attempt.audit,
     )
-    outcome.skipped += len(ids) - len(task_ids)
-    return bulk_result(change, outcome)
+    return bulk_message(change, outcome)
 
 
 send_again = operator_action(

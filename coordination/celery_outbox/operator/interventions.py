@@ -30,6 +30,7 @@ def change_messages(
     ids: Mapping[str, Sequence[str]],
     *,
     states: Sequence[str],
+    missing: int = 0,
     before: Mapping[str, object],
     name: str,
     actor: str,
@@ -38,9 +39,10 @@ def change_messages(
     """Change the rows with these ids, by database, that still have one of these states.
 
     It is one audited action. A database that fails keeps its finished batches, and stops no other.
+    `missing` is the number of chosen tasks that no longer have a row.
     """
     total = sum(map(len, ids.values()))
-    outcome = BulkOutcome(remaining=total)
+    outcome = BulkOutcome(remaining=total, skipped=missing)
     before = {"count": total, **before}
     with intervention(
         action, object=AUDIT_OBJECT, name=name, before=before, actor=actor, reason=reason
@@ -52,6 +54,7 @@ def change_messages(
                     f"The database {using!r} has failed: {one_line(error)}", store=using
                 )
         finally:
+            entry.counts = outcome.counts
             entry.after = {
                 "changed": len(outcome.changed),
                 "skipped": outcome.skipped,

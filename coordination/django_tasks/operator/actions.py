@@ -10,11 +10,11 @@ from django.utils.translation import ngettext_lazy
 
 from coordination.admin_base.operator_actions import (
     ActionAttempt,
-    ActionResult,
+    ActionMessage,
     AdminAction,
     operator_action,
 )
-from coordination.admin_base.task_actions import TaskChange, bulk_result, posted_task_ids
+from coordination.admin_base.task_actions import TaskChange, bulk_message, posted_task_ids
 from coordination.audit.actions import Action
 from coordination.django_tasks.operator import operations
 from coordination.django_tasks.operator.states import DELAYED_STATES, FAILED_STATES, READY_STATES
@@ -59,9 +59,9 @@ CHANGES: Final = {
 }
 
 
-def _change_tasks(attempt: ActionAttempt, ids: list[str]) -> ActionResult:
+def _change_tasks(attempt: ActionAttempt, ids: list[str]) -> ActionMessage:
     outcome = operations.change_tasks(attempt.action, ids, **attempt.audit)
-    return bulk_result(CHANGES[attempt.action], outcome)
+    return bulk_message(CHANGES[attempt.action], outcome)
 
 
 cancel = operator_action(
@@ -90,7 +90,7 @@ run_task_now = operator_action(
 
 
 @operator_action(Action.RUN_SCHEDULE, lambda attempt: attempt.name)
-def run_now(attempt: ActionAttempt, name: str) -> ActionResult:
+def run_now(attempt: ActionAttempt, name: str) -> ActionMessage:
     """Enqueue an extra run of a periodic task."""
     result_id = operations.run_schedule(name, **attempt.audit)
-    return ActionResult(format_lazy(_("Enqueued {name} as task {id}."), name=name, id=result_id))
+    return ActionMessage(format_lazy(_("Enqueued {name} as task {id}."), name=name, id=result_id))

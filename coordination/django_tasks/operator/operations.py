@@ -8,6 +8,7 @@ from typing import Final
 from coordination.admin_base.task_actions import BulkOutcome, audit_name
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
+from coordination.audit.results import ONE_CHANGE
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.exceptions import CoordinationError, DecryptionFailed, InvalidArgument
 from coordination.runtime.clock import monotonic
@@ -36,9 +37,8 @@ def change_tasks(action: Action, ids: Sequence[str], *, actor: str, reason: str)
         except CoordinationError as error:
             outcome.error = error
         finally:
-            # The log must not call an action refused after a part of it took effect.
-            if not (outcome.changed and outcome.error and outcome.error.applied is False):
-                entry.error = outcome.error
+            entry.counts = outcome.counts
+            entry.error = outcome.error
             entry.after = {
                 "changed": len(outcome.changed),
                 "skipped": outcome.skipped,
@@ -58,6 +58,7 @@ def run_schedule(name: str, *, actor: str, reason: str) -> str:
 
         result_id = run_now(name)
         entry.after["result_id"] = result_id
+        entry.counts = ONE_CHANGE
     return result_id
 
 

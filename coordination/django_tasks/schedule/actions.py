@@ -1,12 +1,11 @@
 """The operator actions that pause and resume a schedule, with their wording."""
 
-from django.contrib import messages
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination.admin_base.operator_actions import (
     ActionAttempt,
-    ActionResult,
+    ActionMessage,
     AdminAction,
     operator_action,
 )
@@ -19,12 +18,12 @@ from coordination.django_tasks.schedule import operations
     lambda attempt: attempt.name,
     AdminAction("pause", _("Pause schedule"), _("Pause"), applies=lambda row: not row.is_paused),
 )
-def pause(attempt: ActionAttempt, name: str) -> ActionResult:
+def pause(attempt: ActionAttempt, name: str) -> ActionMessage:
     """Stop enqueuing a periodic task."""
     if operations.pause_schedule(name, **attempt.audit):
-        return ActionResult(format_lazy(_("Paused the schedule of {name}."), name=name))
+        return ActionMessage(format_lazy(_("Paused the schedule of {name}."), name=name))
     text = _("The schedule is already paused.")
-    return ActionResult(text, level=messages.WARNING, changed=False)
+    return ActionMessage(text)
 
 
 @operator_action(
@@ -32,8 +31,8 @@ def pause(attempt: ActionAttempt, name: str) -> ActionResult:
     lambda attempt: attempt.name,
     AdminAction("resume", _("Resume schedule"), _("Resume"), applies=lambda row: row.is_paused),
 )
-def resume(attempt: ActionAttempt, name: str) -> ActionResult:
+def resume(attempt: ActionAttempt, name: str) -> ActionMessage:
     """Let a paused schedule run again at its next time."""
     if operations.resume_schedule(name, **attempt.audit):
-        return ActionResult(format_lazy(_("Resumed the schedule of {name}."), name=name))
-    return ActionResult(_("The schedule is not paused."), level=messages.WARNING, changed=False)
+        return ActionMessage(format_lazy(_("Resumed the schedule of {name}."), name=name))
+    return ActionMessage(_("The schedule is not paused."))

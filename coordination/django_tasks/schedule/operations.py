@@ -2,6 +2,7 @@
 
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention, system_user
+from coordination.audit.results import ActionCounts
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.exceptions import InvalidArgument
@@ -51,4 +52,5 @@ def _change(action: Action, name: object, *, actor: str, reason: str) -> bool:
         with translate_connection_errors(using):
             changed = repository.set_paused(periodic, is_paused=is_paused, using=using)
         entry.after = {"paused": is_paused, "changed": changed}
+        entry.counts = ActionCounts(changed=int(changed))
     return changed

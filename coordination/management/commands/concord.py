@@ -3,7 +3,7 @@
 A subcommand is a module that defines `add_arguments(parser)` and `handle(options)`. The first line
 of its docstring is its help text. `handle` may return an exit status, where 1 means that the
 command found a problem. A command that could not run, for example because a server is down, exits
-with 2.
+with 2. A subcommand that runs an operator action also exits with the status of its result.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from coordination import conf
+from coordination.audit.api import collect_results
+from coordination.audit.results import EXIT_COULD_NOT_RUN
 from coordination.celery_support import application
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db import application_name
@@ -31,7 +33,6 @@ from coordination.supervisor import reloading
 from coordination.supervisor.roles import STANDBY_HOSTS
 from coordination.workers.standby_board import StandbyBoard
 
-EXIT_COULD_NOT_RUN = 2
 _TASK_RUNNERS = ("consume", "run-tasks", "worker")
 """The subcommands in which Django's connections are those of the site's own code."""
 _BROKER_USERS = ("run", "sweep", "worker")
@@ -114,7 +115,8 @@ class Command(BaseCommand):
         if not options.get("once") and not wait_for_migrations(options["subcommand"]):
             return
         try:
-            status = load_subcommand(options["subcommand"]).handle(options)
+            with collect_results("command") as results:
+                status = load_subcommand(options["subcommand"]).handle(options)
             sys.stdout.flush()
         except (CoordinationError, *DATABASE_ERRORS) as error:
             raise CommandError(str(error), returncode=EXIT_COULD_NOT_RUN) from error
@@ -123,5 +125,8 @@ class Command(BaseCommand):
             # exit does not fail again.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             status = EXIT_COULD_NOT_RUN
+        for result in results:
+            if result.exit_status > (status or 0):
+                raise CommandError(result.summary, returncode=result.exit_status)
         if status:
             sys.exit(status)

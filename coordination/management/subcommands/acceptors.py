@@ -8,6 +8,7 @@ from typing import Any
 
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention, system_user
+from coordination.audit.results import ONE_CHANGE
 from coordination.consensus import api, operations
 from coordination.consensus.core.reserved_names import PAXOS
 from coordination.consensus.operations import bootstrap
@@ -88,5 +89,6 @@ def _run_action(registers: PaxosRegisters, options: Mapping[str, Any]) -> None:
             actor=system_user(),
             reason=reason,
             before={"period": period},
-        ):
+        ) as record:
             api.forget_before(period, using=PAXOS)
+            record.counts = ONE_CHANGE

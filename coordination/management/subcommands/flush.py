@@ -18,6 +18,8 @@ from coordination.audit.api import intervention, system_user
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import balance
 from coordination.caches.client.write_back.flusher import ROWS_MIN, Flusher
+from coordination.caches.manual_flush import flush_and_count
+from coordination.caches.operations import report_flushes
 from coordination.exceptions import CoordinationError
 from coordination.kernel.suggestions import unknown_message
 from coordination.management.command_origin import command_origin
@@ -68,9 +70,10 @@ def handle(options: Mapping[str, Any]) -> int:
                 reason=options["reason"],
             ) as record,
         ):
-            status = _flush_remaining(selected, as_json=options["json"])
-            record.after = {"is_complete": status == 0}
-        return status
+            flushes = [flush_and_count(cache, wait_s=DRAIN_S) for cache in selected.values()]
+            report_flushes(record, flushes)
+        _print_balances(selected, as_json=options["json"])
+        return 0
     with stop_on_signal() as stop:
         _run_until(stop, selected)
         return _flush_remaining(selected, as_json=options["json"])

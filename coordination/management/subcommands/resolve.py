@@ -22,8 +22,8 @@ from coordination.transactions import operations
 from coordination.transactions.core import branch_names
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.deciding import lookup
-from coordination.transactions.diagnostics import prepared_scan, remaining_work, stuck_transactions
-from coordination.transactions.diagnostics.remaining_work import RemainingWork
+from coordination.transactions.diagnostics import prepared_scan, stuck_transactions
+from coordination.transactions.diagnostics.remaining_work import RemainingWork, RemainingWorkCheck
 from coordination.transactions.recovery import manual_steps, open_holds
 from coordination.transactions.stores.backends import store
 
@@ -99,8 +99,6 @@ def handle(options: Mapping[str, Any]) -> None:
         sys.stdout.write(json.dumps(result, indent=2) + "\n")
     else:
         write_lines(*_as_lines(result))
-    if locked := result.get("locked"):
-        raise CommandError(f"Could not free the rows in: {', '.join(locked)}.")
     if "incomplete" in result and not result["in_doubt"]:  # that must not pass as an all-clear
         raise CommandError(f"The list is incomplete: {result['incomplete']}", returncode=2)
 
@@ -113,10 +111,11 @@ def _report(remaining: RemainingWork) -> dict[str, Any]:
 def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
     gid, actor = options["gid"], system_user()
     if options["retry_all"]:
+        check = RemainingWorkCheck()
         count = operations.retry_all_now(
-            actor=actor, reason=_reason(options, Action.RETRY_ALL_TRANSACTIONS)
+            actor=actor, reason=_reason(options, Action.RETRY_ALL_TRANSACTIONS), check=check
         )
-        return {"retried": count} | _report(remaining_work.of_all())
+        return {"retried": count} | _report(check.found)
     has_action = (
         options["outcome"] or options["retry"] or options["explain"] or options["acknowledge"]
     )
@@ -131,10 +130,8 @@ def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
         return {"orphans": [asdict(each) for each in resolved]}
     if gid is None:
         return _listing()
-    result = _act_on(gid, actor, options)
-    if options["retry"] or options["outcome"]:
-        result |= _report(remaining_work.of_transaction(gid))
-    return result
+    check = RemainingWorkCheck(gid)
+    return _act_on(gid, actor, options, check) | _report(check.found)
 
 
 def _listing() -> dict[str, Any]:
@@ -189,7 +186,9 @@ def _branches_of_blocks(aliases: set[str]) -> list[dict[str, Any]]:
     ]
 
 
-def _act_on(gid: str, actor: str, options: Mapping[str, Any]) -> dict[str, Any]:
+def _act_on(
+    gid: str, actor: str, options: Mapping[str, Any], check: RemainingWorkCheck
+) -> dict[str, Any]:
     if (branch := options["done_by_hand"]) is not None:
         operations.mark_done_by_hand(
             gid, branch=branch, actor=actor, reason=_reason(options, Action.MARK_DONE_BY_HAND)
@@ -197,7 +196,7 @@ def _act_on(gid: str, actor: str, options: Mapping[str, Any]) -> dict[str, Any]:
         return {"gid": gid, "done_by_hand": branch}
     if options["retry"]:
         count = operations.retry_now(
-            [gid], actor=actor, reason=_reason(options, Action.RETRY_TRANSACTION)
+            [gid], actor=actor, reason=_reason(options, Action.RETRY_TRANSACTION), check=check
         )
         return {"gid": gid, "retried": count}
     if options["explain"]:
@@ -224,6 +223,7 @@ def _act_on(gid: str, actor: str, options: Mapping[str, Any]) -> dict[str, Any]:
             outcome=options["outcome"],
             actor=actor,
             reason=_reason(options, Action.RESOLVE_ORPHAN),
+            check=check,
         )
         return {"gid": gid, "outcome": options["outcome"], "ended": finished}
     resolution = operations.resolve(
@@ -231,6 +231,7 @@ def _act_on(gid: str, actor: str, options: Mapping[str, Any]) -> dict[str, Any]:
         outcome=options["outcome"],
         actor=actor,
         reason=_reason(options, Action.RESOLVE_TRANSACTION),
+        check=check,
     )
     return {"gid": gid, "outcome": resolution.outcome, "changed": resolution.changed}
 

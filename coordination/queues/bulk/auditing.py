@@ -1,12 +1,13 @@
 """Records operators' actions on queues in the audit log."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from functools import wraps
 from typing import Any, Final, cast
 
-from coordination.audit.actions import FINISH_BULK, Action, EntryStatus
+from coordination.audit.actions import FINISH_BULK, Action
 from coordination.audit.api import RunningIntervention, intervention, record_result
+from coordination.audit.results import ONE_CHANGE, ActionCounts, conclude
 from coordination.queues.bulk.tables import BulkState, QueueSweep
 
 _RECORDED_OPTIONS: Final = ("to", "only", "limit", "publishing", "consuming")
@@ -26,6 +27,18 @@ def queue_intervention(
     )
 
 
+def bulk_counts(rows: Sequence[QueueSweep]) -> ActionCounts:
+    """Return the messages that bulk operations have changed. `at_most` only bounds the others."""
+    is_finished = all(row.state == BulkState.DONE for row in rows)
+    return ActionCounts(changed=sum(row.done for row in rows), remaining=0 if is_finished else None)
+
+
+def bulk_problem(rows: Sequence[QueueSweep]) -> str:
+    """Return why one of these bulk operations does not go on by itself, or ""."""
+    halted = (row for row in rows if row.state in {BulkState.FAILED, BulkState.STOPPED})
+    return next((row.error or "The operation was stopped." for row in halted), "")
+
+
 def record_end(row: QueueSweep) -> None:
     """Record the final count of a bulk operation that outlasted its operator's request.
 
@@ -33,14 +46,13 @@ def record_end(row: QueueSweep) -> None:
     """
     record_result(
         FINISH_BULK,
-        EntryStatus.DONE if row.state == BulkState.DONE else EntryStatus.FAILED,
+        conclude(bulk_counts([row]), problem=bulk_problem([row])),
         before={"store": row.store, "op": row.op, "verb": row.verb, "at_most": row.at_most},
         after={"state": row.state, "messages": row.done},
         object="queue",
         name=row.queue,
         actor=row.actor,
         reason=row.reason,
-        error=row.error,
     )
 
 
@@ -67,6 +79,7 @@ def audited_with_actor[Method: Callable[..., Any]](action: Action) -> Callable[[
             ) as record:
                 count = method(self, *args, **options)
                 record.after = {} if count is None else {"messages": count}
+                record.counts = ONE_CHANGE if count is None else ActionCounts(changed=count)
                 return count
 
         return cast("Method", audited)

@@ -1,12 +1,13 @@
 """Finds out from the databases what an intervention has left undone."""
 
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
+from coordination.audit.api import RunningIntervention
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
@@ -38,6 +39,25 @@ class RemainingWork:
         places = ", ".join(sorted(self.locked))
         failure = format_lazy(_("Rows may still be locked in: {places}."), places=places)
         return join_sentences(failure, self.details)
+
+
+@dataclass(slots=True)
+class RemainingWorkCheck:
+    """Reads at the end of an intervention what remains of one transaction, or of all."""
+
+    gid: str | None = None
+    language: str | None = None
+    found: RemainingWork = RemainingWork(locked=frozenset())
+
+    def add_to(self, record: RunningIntervention) -> None:
+        """Fill `found`. An intervention that leaves rows locked has missed its aim."""
+        if self.gid is None:
+            self.found = of_all()
+        else:
+            self.found = of_transaction(self.gid, language=self.language)
+        if self.found.locked and record.counts is not None and not record.problem:
+            record.counts = replace(record.counts, remaining=None)
+            record.problem = f"Could not free the rows in: {', '.join(sorted(self.found.locked))}."
 
 
 def of_transaction(gid: str, *, language: str | None = None) -> RemainingWork:

@@ -6,6 +6,7 @@ import pytest
 
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention, origin
+from coordination.audit.results import ONE_CHANGE
 from coordination.audit.tables import AuditEntry
 from tests.support.dashboard.users import make_user, signed_in
 
@@ -20,8 +21,8 @@ def test_each_users_refusals_are_limited_but_not_their_actions(monkeypatch, capl
         for number in range(6):
             assert client.post(f"/release-forced/redis/lock/n{number}").status_code == 403
     details = {"object": "lock", "name": "n", "actor": "trudy", "reason": "allowed"}
-    with origin("dashboard"), intervention(Action.REVOKE_LOCK, **details):
-        pass
+    with origin("dashboard"), intervention(Action.REVOKE_LOCK, **details) as record:
+        record.counts = ONE_CHANGE
 
     entries = AuditEntry.objects.filter(actor__in=("mallory", "trudy")).order_by("number")
     assert Counter(each.actor for each in entries) == {"mallory": 3, "trudy": 5}

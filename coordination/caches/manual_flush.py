@@ -1,7 +1,9 @@
 """Flushes a write-back cache for an operator, and counts what has reached the database."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 
+from coordination.audit.api import RunningIntervention
 from coordination.audit.results import ActionCounts
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import Balance, balance
@@ -15,18 +17,12 @@ class FlushResult:
 
     written: int = 0
     is_finished: bool = False
-    """Whether none of them is known to wait any longer."""
+    """False if some of them still wait, or if that could not be read."""
     rejected: int = 0
     """The dead letters, also those of earlier flushes."""
     lost: int = 0
     """All writes that Redis has ever lost."""
     newly_lost: int = 0
-
-    @property
-    def counts(self) -> ActionCounts:
-        """The counts of the operator's action."""
-        remaining = self.rejected + self.newly_lost if self.is_finished else None
-        return ActionCounts(changed=self.written, remaining=remaining)
 
 
 def flush_and_count(cache: WriteBackCache, *, wait_s: float) -> FlushResult:
@@ -43,6 +39,16 @@ def flush_and_count(cache: WriteBackCache, *, wait_s: float) -> FlushResult:
         lost=after.missing,
         newly_lost=max(0, after.missing - before.missing),
     )
+
+
+def report_flushes(record: RunningIntervention, flushes: Sequence[FlushResult]) -> None:
+    """Make the flushes of one or more caches the result of an intervention."""
+    written = sum(each.written for each in flushes)
+    remaining = None
+    if all(each.is_finished for each in flushes):
+        remaining = sum(each.rejected + each.newly_lost for each in flushes)
+    record.counts = ActionCounts(changed=written, remaining=remaining)
+    record.after = {"is_complete": remaining == 0, "written": written}
 
 
 def _read_balance(cache: WriteBackCache) -> Balance | None:

@@ -13,13 +13,13 @@ from django.core.cache import caches
 
 from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
-from coordination.audit.api import RunningIntervention, intervention
+from coordination.audit.api import intervention
 from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.backends.write_migrate import WriteMigrateCache
 from coordination.caches.core.types import StoredValue
-from coordination.caches.manual_flush import FlushResult, flush_and_count
+from coordination.caches.manual_flush import FlushResult, flush_and_count, report_flushes
 from coordination.caches.observe.projection import log_action
 from coordination.caches.stores.redis.staleness_reports import ReportStore
 from coordination.exceptions import InvalidArgument
@@ -138,15 +138,6 @@ def flush(alias: str, *, actor: str, reason: str) -> FlushResult:
         flushed = flush_and_count(cache, wait_s=ACTION_TIMEOUT_S)
         report_flushes(record, [flushed])
         return flushed
-
-
-def report_flushes(record: RunningIntervention, flushes: Sequence[FlushResult]) -> None:
-    """Make the flushes of one or more caches the result of an intervention."""
-    left = [each.counts.remaining for each in flushes]
-    remaining = None if None in left else sum(filter(None, left))
-    written = sum(each.written for each in flushes)
-    record.counts = ActionCounts(changed=written, remaining=remaining)
-    record.after = {"is_complete": remaining == 0, "written": written}
 
 
 def nodes(alias: str) -> list[str]:

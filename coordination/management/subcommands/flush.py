@@ -18,8 +18,7 @@ from coordination.audit.api import intervention, system_user
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import balance
 from coordination.caches.client.write_back.flusher import ROWS_MIN, Flusher
-from coordination.caches.manual_flush import flush_and_count
-from coordination.caches.operations import report_flushes
+from coordination.caches.manual_flush import flush_and_count, report_flushes
 from coordination.exceptions import CoordinationError
 from coordination.kernel.suggestions import unknown_message
 from coordination.management.command_origin import command_origin

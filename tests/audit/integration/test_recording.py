@@ -155,7 +155,7 @@ def test_force_release_is_recorded_once_and_so_are_its_refusals():
     lock.force_release(name, **WHO)
 
     _, done, _, direct = entries = outcomes()
-    assert [each.status for each in entries] == ["refused", "done", "refused", "done"]
+    assert [each.status for each in entries] == ["refused", "done", "refused", "nothing_to_do"]
     assert (done.before["tokens"], done.after) == ([token], {"released_tokens": [token]})
     assert (direct.entry_point, direct.before) == ("python", {"store": "redis", "kind": "lock"})
 
@@ -207,7 +207,7 @@ def test_commands_record_the_system_user_and_their_refusals(monkeypatch):
         call_command("concord", "move", "lock", "*", "--to", "redis", "--from", "redis")
 
     assert [(each.action, each.status) for each in outcomes()] == [
-        ("retry_all_transactions", "done"),
+        ("retry_all_transactions", "nothing_to_do"),
         ("resolve_transaction", "refused"),
         ("move_locks", "refused"),
     ]

@@ -64,7 +64,7 @@ def test_all_matching_changes_only_the_tasks_that_were_shown(
     assert message(client, url, confirmed(page)).startswith("Cancelled 3 tasks. Skipped 1 task.")
 
     assert cancelled(either) == set(shown)
-    (entry,) = (entry for entry in outcomes() if entry.status == "done")
+    (entry,) = (entry for entry in outcomes() if entry.status == "partly_done")
     assert (entry.action, entry.actor, entry.entry_point) == ("cancel_task", "otto", entry_point)
     assert set().union(*entry.after["changed_ids"]) == set(shown)
     assert "otto: the campaign was stopped" in client.get(f"/task-results/{shown[0]}/").text

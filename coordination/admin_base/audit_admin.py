@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from django.contrib import admin
+from django.db import connections
 from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
@@ -67,7 +68,25 @@ class AuditEntryAdmin(ReadOnlyAdmin):
     window_column = "at"
 
     def always_listed(self, search: str, using: str) -> Q:
-        return Q(name=search) if search else Q()
+        return Q(name=search) | _mentioning(using, search) if search else Q()
+
+    def get_search_results(
+        self, request: HttpRequest, queryset: QuerySet[Any], search_term: str
+    ) -> tuple[QuerySet[Any], bool]:
+        """Also find a bulk action by the id of one of its objects, its filter or its task names."""
+        found, has_duplicates = super().get_search_results(request, queryset, search_term)
+        if text := search_term.strip().strip('"'):
+            described = Q(final_before__filter__icontains=text)
+            described |= Q(final_before__tasks__icontains=text)
+            found |= queryset.filter(described | _mentioning(queryset.db, text))
+        return found, has_duplicates
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         return audited_actions(conf.current().transactions.using).order_by(*self.ordering)
+
+
+def _mentioning(using: str, text: str) -> Q:
+    from coordination.admin_base.audit_trail import actions_mentioning  # not needed at start-up
+
+    # Only PostgreSQL has entries.
+    return actions_mentioning(using, text) if connections[using].vendor == "postgresql" else Q()

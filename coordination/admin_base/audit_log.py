@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from django.db.models import QuerySet
 from django.db.models.functions import Coalesce
 
-from coordination.audit.tables import AuditEntry
+from coordination.audit.tables import AuditEntry, EntryStatus
+
+ACTION_FIELDS: Final = (
+    *("number", "at", "actor", "entry_point", "address", "action", "object", "name", "reason"),
+    *("final_status", "final_error", "final_before", "final_after"),
+)
+"""The columns of `audited_actions()` that the pages show."""
+REJECTED: Final = (EntryStatus.REFUSED, EntryStatus.FAILED)
+"""The results of the actions that only a user with the permission `view_audit_log` may see."""
 
 
 def audited_actions(using: str) -> QuerySet[Any]:

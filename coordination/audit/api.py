@@ -3,11 +3,11 @@
 import getpass
 import logging
 import os
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import batched, islice
 from typing import Any, Final
 
 from coordination import conf
@@ -46,6 +46,8 @@ class RunningIntervention:
     object: str
     before: dict[str, Any] = field(default_factory=dict)
     after: dict[str, Any] = field(default_factory=dict)
+    changed_ids: list[str] | None = None
+    """For an action on several objects, the ids of those that it has changed."""
     error: BaseException | None = None
     """An error that ended the action, if the action returns it instead of raising it."""
     has_ended: bool = False
@@ -79,6 +81,7 @@ def intervention(
     actor: Any,
     reason: Any,
     before: Mapping[str, Any] | None = None,
+    ids: Sequence[str] = (),
 ) -> Iterator[RunningIntervention]:
     """Record the block in the audit log as one operator action.
 
@@ -86,6 +89,9 @@ def intervention(
 
     Validate the arguments inside the block, so that a refusal is recorded too. Inside another
     intervention on the same kind of `object`, the block is a step of that one and gets no entries.
+
+    `ids` are those of the objects that an action on several has selected. The "started" entry lists
+    them, so that their pages find the action even if its process dies.
 
     Raises:
         NotPermitted: COORDINATION["READ_ONLY"] is set.
@@ -95,13 +101,17 @@ def intervention(
     outer = _running.get()
     if outer is not None and outer.object == object and not outer.has_ended:
         yield running
+        if running.changed_ids:
+            outer.changed_ids = outer.changed_ids or []
+            outer.changed_ids += running.changed_ids
         return
     entry = new_entry(action, object=object, name=name, actor=actor, reason=reason, before=before)
     if conf.current().read_only and action is not Action.VIEW_PAYLOAD:
         refusal = NotPermitted(_READ_ONLY)
         _append_or_log(entry | _outcome(refusal))
         raise refusal
-    number = _append_intent(entry)
+    selected = {} if not ids or list(ids) == [name] else _id_lists("ids", ids)
+    number = _append_intent(entry | {"before": entry["before"] | selected})
     token = _running.set(running)
     try:
         yield running
@@ -112,11 +122,19 @@ def intervention(
         running.has_ended = True
         _running.reset(token)
         states = {"before": _plain(running.before), "after": _plain(running.after)}
+        if running.changed_ids is not None:
+            states["after"] |= _id_lists("changed_ids", running.changed_ids)
         result = entry | states | _outcome(running.error) | {"intent_id": number}
         if number is None:
             logger.warning("Not in the audit log: %s", repository.summary(result))
         else:
             _append_or_log(result)
+
+
+def add_details(**details: Any) -> None:
+    """Add to `before` in the result of the enclosing `intervention()`, if there is one."""
+    if (running := _running.get()) is not None:
+        running.before |= details
 
 
 def record_refusal(
@@ -227,6 +245,11 @@ def _text(value: Any) -> str:
         return "" if value is None else note_text(value, what="value")
     except InvalidArgument:
         return _text(short_repr(value))
+
+
+def _id_lists(key: str, ids: Sequence[str]) -> dict[str, list[list[str]]]:
+    """Return all the ids under `key`, in lists of `ITEMS_MAX`."""
+    return {key: [list(map(_text, batch)) for batch in batched(ids, ITEMS_MAX, strict=False)]}
 
 
 def _plain(value: Any, depth: int = 0) -> Any:

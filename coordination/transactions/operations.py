@@ -78,7 +78,12 @@ def retry_now(gids: Sequence[str], *, actor: str, reason: str) -> int:
     gids = list(gids)
     name = ", ".join(map(str, gids))
     with intervention(
-        Action.RETRY_TRANSACTION, object="transaction", name=name, actor=actor, reason=reason
+        Action.RETRY_TRANSACTION,
+        object="transaction",
+        name=name,
+        actor=actor,
+        reason=reason,
+        ids=gids,
     ) as record:
         require_reason(reason)
         with atomic_blocks.outside_transaction(store().using):
@@ -90,6 +95,8 @@ def retry_now(gids: Sequence[str], *, actor: str, reason: str) -> int:
             for snapshot in unfinished:
                 _record_action(snapshot.gid, "retry", actor=actor, reason=reason)
             _advance(*(snapshot.gid for snapshot in stored))
+        record.changed_ids = [snapshot.gid for snapshot in unfinished]
+        record.changed_ids += [commit.gid for commit in commits]
         retried = len(unfinished) + len(commits)
         record.after = {"retried": retried}
         return retried
@@ -107,6 +114,7 @@ def retry_all_now(*, actor: str, reason: str) -> int:
         breakers.reset_all(store().using)
         commits = lookup.unfinished()
         interventions.retry(commits)
+        record.changed_ids = [commit.gid for commit in commits]
         done = len(commits)
         record.after = {"retried": done}
         after = ""
@@ -417,6 +425,7 @@ def resolve_orphans(*, actor: str, reason: str) -> list[OrphanResolution]:
             if store().status(gid) is None
         ]
         resolved += [_finish_from_record(commit) for commit in lookup.unfinished() if commit.lost]
+        record.changed_ids = [each.gid for each in resolved if each.ended]
         record.after = {
             each.gid: {"outcome": each.outcome, "ended": each.ended} for each in resolved
         }

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
+from coordination.admin_base.history_pages import HistoryCursor, HistoryPage, cut_page
 from coordination.celery_outbox.core.states import DISCARDABLE, REPAIRABLE, WITH_ERROR, CeleryState
 from coordination.celery_outbox.operator.arguments import (
     CallArguments,
@@ -23,7 +24,9 @@ from .rows import CeleryMessageRow
 from .table import read_each
 
 MESSAGE_ROWS: Final = 100
-FAILURE_ROWS: Final = 20
+"""The newest messages, from which a task's state and buttons are derived."""
+LISTED_ROWS: Final = 20
+"""The messages on one page, each of which can have a traceback."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +34,7 @@ class CeleryTaskDetail:
     """The latest messages of a task, newest first, and the databases that did not answer."""
 
     rows: list[CeleryMessageRow]
-    has_more: bool
+    listed: HistoryPage[CeleryMessageRow]
     unreadable: list[str]
 
     @property
@@ -49,8 +52,8 @@ class CeleryTaskDetail:
         return {"messages": [f"{row.id} {row.state} {row.sends} {row.starts}" for row in self.rows]}
 
     def failed_runs(self) -> list[CeleryMessage]:
-        """Return the latest stored rows whose run has raised an error, newest first."""
-        ids = [row.id for row in self.rows if row.state in WITH_ERROR][:FAILURE_ROWS]
+        """Return the listed rows whose run has raised an error, newest first."""
+        ids = [row.id for row in self.listed.rows if row.state in WITH_ERROR]
         if not ids:
             return []
         results = read_each(lambda using: list(messages(using).filter(pk__in=ids).defer("payload")))
@@ -106,7 +109,7 @@ class LiveCeleryTask:
     related: TaskSections
 
 
-def find_celery_task(task_id: str) -> CeleryTaskDetail:
+def find_celery_task(task_id: str, cursor: HistoryCursor | None = None) -> CeleryTaskDetail:
     """Return a task's messages, which are none if it is unknown. Raises QueryTimeoutError."""
 
     def read(using: str) -> list[CeleryMessageRow]:
@@ -115,11 +118,13 @@ def find_celery_task(task_id: str) -> CeleryTaskDetail:
         return [CeleryMessageRow.of(each, using) for each in stored]
 
     if unstorable_reason(task_id):
-        return CeleryTaskDetail([], has_more=False, unreadable=[])
+        return CeleryTaskDetail([], HistoryPage(()), unreadable=[])
     results = read_each(read)
     rows = [row for found in results.found.values() for row in found]
     rows.sort(key=lambda row: row.sort_key)
-    return CeleryTaskDetail(rows[:MESSAGE_ROWS], len(rows) > MESSAGE_ROWS, list(results.errors))
+    below = [row for row in rows if cursor is None or row.sort_key > (-cursor.position, cursor.key)]
+    listed = cut_page(below, LISTED_ROWS, lambda row: HistoryCursor(row.created_us, row.id))
+    return CeleryTaskDetail(rows[:MESSAGE_ROWS], listed, list(results.errors))
 
 
 def live_celery_task(task_id: str, _now_ms: int) -> LiveCeleryTask | None:

@@ -7,6 +7,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_safe
 
 from coordination import conf
+from coordination.admin_base.history_pages import HistoryCursor
 from coordination.celery_outbox.core.states import REPAIRABLE, WITH_ERROR
 from coordination.celery_outbox.operator.arguments import read_arguments, undecoded_type
 from coordination.celery_outbox.operator.explanations import SECRETS_DELETED
@@ -49,7 +50,8 @@ def celery_task_list(request: HttpRequest) -> HttpResponse:
 @viewer_required
 def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
     """Render a task's messages, errors and arguments."""
-    task = find_celery_task(task_id)
+    cursor = HistoryCursor.requested(request, "runs")
+    task = find_celery_task(task_id, cursor)
     if not task.rows:
         text = _("No result of task {id} was found. It may have been pruned.").format(id=task_id)
         if task.unreadable:
@@ -71,6 +73,8 @@ def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
         denied=denied_actions(request),
         task=task,
         row=task.rows[0],
+        # A refused request is recorded under the id of the message.
+        audit_names=[task_id, *(row.id for row in task.rows)],
         unreadable=task.unreadable,
         args=arguments and format_value(arguments.args),
         kwargs=arguments and format_value(arguments.kwargs),
@@ -81,7 +85,7 @@ def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
         undecoded_type=stored and undecoded_type(stored),
         failures=failures,
         error=failures[0].error
-        if failures and task.rows[0].state in WITH_ERROR
+        if failures and cursor is None and task.rows[0].state in WITH_ERROR
         else task.rows[0].error,
         chars_max=BODY_CHARS,
     )

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from operator import itemgetter
 from typing import Any, Final
 
 from django.db import connections
@@ -22,7 +24,8 @@ from django.db.models.expressions import BaseExpression
 from django.db.models.fields.json import KT
 from django.db.models.functions import Concat
 
-from coordination.counters.observe.record_lookups import STORED_STATE
+from coordination.admin_base.history_pages import HistoryCursor, HistoryPage, cut_page
+from coordination.counters.observe.record_lookups import STORED_STATE, total_writes
 from coordination.counters.observe.records import CounterRecord
 
 from ..database import capped_counts, query_timeout, records_alias
@@ -49,26 +52,48 @@ from .rows import (
 )
 
 _COLUMNS: Final = columns(CounterRecord)
-_CHANGES: Final = """
-SELECT e.seq, e.kind, e.version, e.at, e.node, e.actor, e.data::text
-FROM concord_recent_counter_events(
-    ARRAY(SELECT key FROM concord_counter_record WHERE counter = %s), %s) e
-ORDER BY e.at DESC, e.version DESC LIMIT %s
-"""
-_CHANGE_COLUMNS: Final = ("seq", "kind", "version", "at", "node", "actor", "data")
+_UNOBSERVED: Final = 10**16
+"""The feed position of an event that the observer has not read yet, which is above all others."""
+# The last ORDER BY leaves out `seq`, so that only the batches which fill the page are decoded.
+_CHANGES: Final = f"""
+WITH shards AS (SELECT key FROM concord_counter_record WHERE counter = %(counter)s)
+SELECT place, id, seq, kind, version, at, node, actor, data::text FROM (
+    SELECT e.* FROM shards, LATERAL (
+        SELECT coalesce(seq, {_UNOBSERVED}) AS place, id, seq, kind, version, at, node, actor, data
+        FROM concord_event_row
+        WHERE object = 'counter' AND name = shards.key
+            AND (coalesce(seq, {_UNOBSERVED}), id) < (%(place)s, %(id)s)
+        ORDER BY version DESC LIMIT %(limit)s) e
+    UNION ALL (
+        SELECT e.* FROM (
+            SELECT last_seq FROM concord_event_batch
+            WHERE object = 'counter' AND names && ARRAY(SELECT key FROM shards)
+                AND first_seq < %(place)s
+            ORDER BY last_seq DESC LIMIT %(limit)s + 1
+        ) b, LATERAL (
+            SELECT seq AS place, id, seq, kind, version, at, node, actor, data
+            FROM concord_batched_event
+            WHERE object = 'counter' AND last_seq = b.last_seq AND seq < %(place)s
+                AND name = ANY(ARRAY(SELECT key FROM shards))
+            ORDER BY seq DESC LIMIT %(limit)s
+        ) e ORDER BY b.last_seq DESC LIMIT %(limit)s)
+) events ORDER BY place DESC, id DESC LIMIT %(limit)s
+"""  # noqa: S608
+_CHANGE_COLUMNS: Final = ("place", "id", "seq", "kind", "version", "at", "node", "actor", "data")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CounterHistory:
     """The recent changes and the shards that a counter's page shows."""
 
-    changes: tuple[CounterChangeRow, ...]
+    changes: HistoryPage[CounterChangeRow]
     cells: tuple[ShardRow, ...]
 
     def to_json(self) -> dict[str, Any]:
         """Return this object as JSON-serializable data."""
         return {
-            "changes": [each.to_json() for each in self.changes],
+            "changes": [each.to_json() for each in self.changes.rows],
+            "older_changes": self.changes.older,
             "cells": [each.to_json() for each in self.cells],
         }
 
@@ -88,16 +113,33 @@ def get_rows(keys: list[str]) -> dict[str, CounterDisplayRow]:
 
 def history(key: str) -> CounterHistory:
     """Return a counter's recent changes and its shards."""
-    return CounterHistory(changes=recent_changes(key), cells=shards(key))
+    return CounterHistory(changes=changes(key), cells=shards(key))
 
 
-def recent_changes(key: str) -> tuple[CounterChangeRow, ...]:
-    """Return a counter's recent changes, newest first."""
-    with connections[records_alias()].cursor() as cursor:
-        cursor.execute(_CHANGES, (key, CHANGE_ROWS, CHANGE_ROWS))
-        rows = [dict(zip(_CHANGE_COLUMNS, row, strict=True)) for row in cursor.fetchall()]
-    parsed = (CounterChangeRow.from_record(row | {"data": json.loads(row["data"])}) for row in rows)
-    return tuple(change for change in parsed if change is not None)
+def changes(key: str, cursor: HistoryCursor | None = None) -> HistoryPage[CounterChangeRow]:
+    """Return a page of a counter's changes. May raise QueryTimeoutError.
+
+    Pages follow the feed's order, which is the only one that all shards and all batches share.
+    """
+    start = cursor or HistoryCursor(_UNOBSERVED + 1, "0")
+    params = {"counter": key, "place": start.position, "id": start.number, "limit": CHANGE_ROWS + 1}
+    with query_timeout() as using, connections[using].cursor() as query:
+        query.execute(_CHANGES, params)
+        rows = [dict(zip(_CHANGE_COLUMNS, row, strict=True)) for row in query.fetchall()]
+    page = cut_page(rows, CHANGE_ROWS, lambda row: HistoryCursor(row["place"], str(row["id"])))
+    by_time = sorted(page.rows, key=itemgetter("at", "version"), reverse=True)
+    parsed = (
+        CounterChangeRow.from_record(row | {"data": json.loads(row["data"])}) for row in by_time
+    )
+    return HistoryPage(tuple(change for change in parsed if change is not None), page.older)
+
+
+def with_total_writes(rows: Sequence[CounterDisplayRow], _now_ms: int) -> list[CounterDisplayRow]:
+    """Return the rows with the writes of all shards. A record has only those of its own."""
+    sharded = [row.key for row in rows if row.rows > 1]
+    records = CounterRecord.objects.using(records_alias()).filter(key__in=sharded)
+    totals = dict(records.values_list("key", total_writes()))
+    return [replace(row, writes=totals.get(row.key, row.writes)) for row in rows]
 
 
 def shards(key: str) -> tuple[ShardRow, ...]:

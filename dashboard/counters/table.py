@@ -10,7 +10,7 @@ from django.utils.translation import gettext_lazy as _
 from ..lists.export import time_value
 from ..lists.sorting import SortColumn
 from ..lists.tables import RecordTable
-from .queries import WINDOW, matching_records, state_expression
+from .queries import WINDOW, matching_records, state_expression, with_total_writes
 from .rows import RATE_MS, CounterDisplayRow
 
 
@@ -36,6 +36,7 @@ def _recent_changes(now_ms: int) -> _ChangesSince:
 TABLE: Final = RecordTable(
     records=matching_records,
     to_row=CounterDisplayRow.from_record,
+    complete=with_total_writes,
     window=WINDOW,
     sorts=(
         SortColumn(key="name", label=_("Name"), by="name"),

@@ -11,11 +11,13 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
+from coordination.admin_base.history_pages import HistoryCursor
 from coordination.admin_base.operator_actions import ActionAttempt, ActionResult, confirmation_text
 from coordination.audit.actions import Action
 from coordination.counters import actions
 from coordination.counters.core.events import counter_key
 
+from ..database import QueryTimeoutError
 from ..event_log.freshness import read_freshness
 from ..format import labels
 from ..format.guarantee_descriptions import COUNTING
@@ -30,6 +32,7 @@ from ..web.actions import ActionPage, disabled_reason, named
 from ..web.page import render_page
 from ..web.permissions import may, viewer_required
 from ..web.recent_actions import recent_result, remember_result
+from ..web.timeouts import render_timeout
 from . import queries
 from .queries import LIST
 from .rows import COUNTER_GRAMMAR, CounterDisplayRow, CounterState
@@ -95,7 +98,12 @@ def counter_detail(request: HttpRequest, store: str, name: str = "") -> HttpResp
     changed = recent_result(request, "counter", row.key)
     is_behind = changed is not None and row.version <= changed["version"]
     shown = replace(row, value=changed["value"]) if changed and is_behind else row
-    history = queries.history(row.key)
+    cursor = HistoryCursor.requested(request, "changes")
+    try:
+        history = queries.history(row.key)
+        changes = history.changes if cursor is None else queries.changes(row.key, cursor)
+    except QueryTimeoutError:
+        return render_timeout(request, title=row.name, current="counters")
     record = get_verdict(COUNTING)
     verdict_state = record.state_at(now_ms())
     return render_page(
@@ -115,7 +123,7 @@ def counter_detail(request: HttpRequest, store: str, name: str = "") -> HttpResp
         row=shown,
         updating=shown.value != row.value,
         item=CounterListItem.at(row, freshness.as_of_ms),
-        changes=history.changes,
+        changes=changes,
         cells=history.cells,
         verdict=record,
         verdict_state=verdict_state,

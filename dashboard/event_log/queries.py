@@ -6,6 +6,7 @@ updates continue.
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
 from typing import Final
 
@@ -67,12 +68,13 @@ def feed_position() -> ObserverPosition:
     )
 
 
-def transaction_events(gid: str) -> tuple[EventRow, ...]:
+def transaction_events(gid: str, *, is_complete: bool = False) -> tuple[EventRow, ...]:
     """Return a transaction's events in order, at most `TRANSACTION_EVENTS` of them.
 
-    If there are more, the earliest and the latest are returned and those in the middle are omitted.
+    If there are more, the earliest and the latest are returned and those in the middle are omitted,
+    unless `is_complete` asks for all.
     """
-    half = TRANSACTION_EVENTS // 2
+    half = sys.maxsize if is_complete else TRANSACTION_EVENTS // 2
     rows = Statement(_TRANSACTION_EVENTS, (gid, half, half))
     statement = with_batches(rows, "transaction", [gid])
     with connections[records_alias()].cursor() as cursor:

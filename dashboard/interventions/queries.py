@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from django.db.models import Case, F, Q, QuerySet, TextField, Value, When
 from django.utils.translation import gettext_lazy as _
 
 from coordination.admin_base.audit_labels import ACTION_LABELS, ENTRY_POINT_LABELS, RESULT_LABELS
-from coordination.admin_base.audit_log import audited_actions
+from coordination.admin_base.audit_log import ACTION_FIELDS, REJECTED, audited_actions
+from coordination.admin_base.audit_trail import actions_mentioning
 from coordination.audit.actions import Action
 from coordination.audit.tables import EntryStatus
 from coordination.health.object_names import name_in
@@ -21,7 +23,7 @@ from ..lists.globs import glob_pattern
 from ..lists.sorting import SortColumn
 from ..lists.tables import RecordTable
 from ..lists.windows import ListWindow
-from .rows import FIELDS, InterventionRow
+from .rows import InterventionRow
 
 _RESULTS: Final = {
     "none" if status is EntryStatus.STARTED else status.value: status for status in EntryStatus
@@ -43,7 +45,14 @@ INTERVENTION_GRAMMAR: Final = FilterGrammar(
     },
     time=TimeSource(column="at"),
 )
-_SEARCH_COLUMNS: Final = ("actor", "action", "name", "reason")
+_SEARCH_COLUMNS: Final = (
+    "actor",
+    "action",
+    "name",
+    "reason",
+    "final_before__filter",
+    "final_before__tasks",
+)
 
 
 def latest_interventions(
@@ -62,7 +71,7 @@ def latest_interventions(
     """
     records = (
         audited_actions(using)
-        .exclude(final_status__in=(EntryStatus.REFUSED, EntryStatus.FAILED))
+        .exclude(final_status__in=REJECTED)
         .exclude(action=Action.VIEW_PAYLOAD)
     )
     if period_ms:
@@ -74,15 +83,15 @@ def latest_interventions(
         prefix = {"lock": ("store", "kind"), "counter": ("store",), "queue": ("store",)}
         for field, value in zip(prefix.get(kind, ()), key.split(" "), strict=False):
             records = records.filter(final_before__contains={field: value})
-    newest = records.order_by("-at", "-number").values(*FIELDS)[:limit]
+    newest = records.order_by("-at", "-number").values(*ACTION_FIELDS)[:limit]
     return tuple(map(InterventionRow.from_record, newest))
 
 
 def _records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[Any]:
-    return audited_actions(using).filter(filter_to_q(row_filter, _condition))
+    return audited_actions(using).filter(filter_to_q(row_filter, partial(_condition, using)))
 
 
-def _condition(term: FilterTerm) -> Q:
+def _condition(using: str, term: FilterTerm) -> Q:
     match term.key:
         case "operator":
             return any_of(Q(actor__iregex=glob_pattern(value)) for value in term.values)
@@ -97,7 +106,9 @@ def _condition(term: FilterTerm) -> Q:
         case "result":
             return Q(final_status__in=[_RESULTS[value] for value in term.values])
         case _:
-            return any_of(_contains(value) for value in term.values)
+            return any_of(
+                _contains(value) | actions_mentioning(using, value) for value in term.values
+            )
 
 
 def _action(value: str) -> Q:
@@ -116,6 +127,12 @@ def _contains(word: str) -> Q:
     return in_columns | _labelled(lambda label: word.casefold() in label)
 
 
+def _named_exactly(using: str, row_filter: RowFilter) -> Q:
+    """Match the actions on the objects that a search names, which indexes find at any age."""
+    named = Q(name__in=row_filter.texts)
+    return any_of([named, *(actions_mentioning(using, text) for text in row_filter.texts)])
+
+
 def _labelled(accepts: Callable[[str], bool]) -> Q:
     labels = ACTION_LABELS.items()
     return Q(action__in=[action for action, label in labels if accepts(label.casefold())])
@@ -129,10 +146,8 @@ def _action_label(now_ms: int) -> Case:
 TABLE: Final = RecordTable(
     records=_records,
     to_row=InterventionRow.from_record,
-    fields=FIELDS,
-    window=ListWindow(
-        records=_records, column="at", also=lambda _using, row_filter: Q(name__in=row_filter.texts)
-    ),
+    fields=ACTION_FIELDS,
+    window=ListWindow(records=_records, column="at", also=_named_exactly),
     sorts=(
         SortColumn(key="time", label=_("Time"), by="at", descending=True),
         SortColumn(key="operator", label=_("Operator"), by="actor"),

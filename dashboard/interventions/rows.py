@@ -20,11 +20,6 @@ from ..format.links import object_url
 from ..format.timestamps import epoch_ms
 from ..package import reverse_page
 
-FIELDS: Final = (
-    *("number", "at", "actor", "entry_point", "address", "action", "object", "name", "reason"),
-    *("final_status", "final_error", "final_before", "final_after"),
-)
-"""The columns of `audited_actions()` that a row needs."""
 # status → (icon, hue)
 _BADGES: Final[dict[str, tuple[str, str]]] = {
     EntryStatus.DONE: ("ok", "ok"),
@@ -57,7 +52,7 @@ class InterventionRow:
 
     @classmethod
     def from_record(cls, row: Mapping[str, Any]) -> Self:
-        """Build the row from the columns in `FIELDS`."""
+        """Build the row from the columns in `ACTION_FIELDS`."""
         return cls(
             id=row["number"],
             at_ms=epoch_ms(row["at"]) or 0,
@@ -145,5 +140,5 @@ def _pairs(state: Mapping[str, Any]) -> str:
     return " ".join(
         f"{key}={value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)}"
         for key, value in state.items()
-        if value not in (None, "", [])
+        if value not in (None, "", []) and key != "ids"  # they would hide the other keys
     )

@@ -27,6 +27,7 @@ from django.db.models import (
 from django.db.models.expressions import BaseExpression
 from django.db.models.functions import Collate
 
+from coordination.admin_base.history_pages import HistoryCursor, HistoryPage, cut_page, rows_below
 from coordination.locks.observe.record_lookups import IN_USE_OR_VIOLATED, has_name
 from coordination.locks.observe.records import LockGrant, LockRecord, LockRefusal
 
@@ -102,14 +103,16 @@ class LockCursor:
 class LockHistory:
     """The recent grants and rejected operations of a lock, newest first."""
 
-    grants: tuple[LockGrantRow, ...]
-    refusals: tuple[LockRefusalRow, ...]
+    grants: HistoryPage[LockGrantRow]
+    refusals: HistoryPage[LockRefusalRow]
 
     def to_json(self) -> dict[str, Any]:
         """Return this object as JSON-serializable data."""
         return {
-            "grants": [each.to_json() for each in self.grants],
-            "refusals": [each.to_json() for each in self.refusals],
+            "grants": [each.to_json() for each in self.grants.rows],
+            "older_grants": self.grants.older,
+            "refusals": [each.to_json() for each in self.refusals.rows],
+            "older_refusals": self.refusals.older,
         }
 
 
@@ -128,19 +131,23 @@ def get_rows(keys: list[str]) -> dict[str, LockDisplayRow]:
 
 def history(key: str) -> LockHistory:
     """Return a lock's recent grants, and the recently rejected operations of former holders."""
-    return LockHistory(grants=_grants(key), refusals=_refusals(key))
+    return LockHistory(grants=grants(key), refusals=refusals(key))
 
 
-def _grants(key: str) -> tuple[LockGrantRow, ...]:
-    queryset = (
-        LockGrant.objects.using(records_alias()).filter(key=key).order_by("-granted_at", "-token")
-    )
-    return tuple(map(LockGrantRow.from_record, queryset[:GRANT_ROWS]))
+def grants(key: str, cursor: HistoryCursor | None = None) -> HistoryPage[LockGrantRow]:
+    """Return a page of a lock's grants."""
+    records = LockGrant.objects.using(records_alias()).filter(key=key)
+    rows = list(rows_below(records, cursor, time="granted_at", number="token")[: GRANT_ROWS + 1])
+    page = cut_page(rows, GRANT_ROWS, lambda row: HistoryCursor.at(row.granted_at, row.token))
+    return page.converted(LockGrantRow.from_record)
 
 
-def _refusals(key: str) -> tuple[LockRefusalRow, ...]:
-    queryset = LockRefusal.objects.using(records_alias()).filter(key=key).order_by("-at")
-    return tuple(map(LockRefusalRow.from_record, queryset[:REFUSAL_ROWS]))
+def refusals(key: str, cursor: HistoryCursor | None = None) -> HistoryPage[LockRefusalRow]:
+    """Return a page of the rejected operations of a lock's former holders."""
+    records = LockRefusal.objects.using(records_alias()).filter(key=key)
+    rows = list(rows_below(records, cursor, time="at", number="id")[: REFUSAL_ROWS + 1])
+    page = cut_page(rows, REFUSAL_ROWS, lambda row: HistoryCursor.at(row.at, row.id))
+    return page.converted(LockRefusalRow.from_record)
 
 
 @until_changed("locks")

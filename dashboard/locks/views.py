@@ -13,6 +13,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
+from coordination.admin_base.history_pages import HistoryCursor
 from coordination.admin_base.operator_actions import ActionAttempt, ActionInputError, ActionResult
 from coordination.audit.actions import Action
 from coordination.locks import actions
@@ -144,11 +145,16 @@ def lock_detail(request: HttpRequest, store: str, kind: str, name: str = "") -> 
     released = recent_result(request, "lock", key) or {"tokens": [], "at": None}
     holders = tuple(each for each in row.holders if str(each.token) not in released["tokens"])
     shown = replace(row, holders=holders, holding=len(holders))
+    grant_page, refusal_page = history.grants, history.refusals
+    if cursor := HistoryCursor.requested(request, "grants"):
+        grant_page = queries.grants(key, cursor)
+    if cursor := HistoryCursor.requested(request, "refusals"):
+        refusal_page = queries.refusals(key, cursor)
     grants = [
         replace(grant, ended_ms=released["at"], ended="forced")
         if str(grant.token) in released["tokens"] and not grant.ended
         else grant
-        for grant in history.grants
+        for grant in grant_page.rows
     ]
     return render_page(
         request,
@@ -174,7 +180,9 @@ def lock_detail(request: HttpRequest, store: str, kind: str, name: str = "") -> 
         past=[(grant, grant.status_at(now), grant.held_ms(now)) for grant in grants],
         omitted=sum(grant.omitted for grant in grants),
         failures=recent_failures("lock", key),
-        refusals=history.refusals,
+        older_grants=grant_page.older,
+        refusals=refusal_page.rows,
+        older_refusals=refusal_page.older,
         verdict=verdict,
         verdict_state=verdict_state,
         violations=list_violations(EXCLUSION, gid=key),

@@ -18,6 +18,7 @@ from coordination.exceptions import CoordinationError
 from coordination.queues import operations
 from coordination.queues.core.choices import MessageRecordState
 from coordination.queues.core.types import BATCH_MAX, PeekedMessage
+from coordination.queues.observe.projection import HISTORY_LENGTH
 from coordination.queues.operations import QueueRef
 
 from ..event_log.failures import recent_failures
@@ -84,6 +85,8 @@ def message_detail(request: HttpRequest, store: str, message_id: str) -> HttpRes
         task=find_tasks(store, [message_id]).get(message_id, body.task),
         places=rows,
         life=_history(rows),
+        history_length=HISTORY_LENGTH,
+        is_history_cut=any(len(each.life) >= HISTORY_LENGTH for each in rows),
         attempts=max([*(each.attempts for each in rows), *(each.attempt for each in failures)]),
         failures=failures,
         reveal_name=f"{store} {message_id} {last.queue}" if stored else f"{store} {message_id}",

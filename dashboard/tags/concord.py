@@ -10,6 +10,7 @@ from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString, mark_safe
 
 from coordination import conf
+from coordination.admin_base.history_pages import page_links
 from coordination.admin_base.reveal import reveal_refusal
 from coordination.health.object_names import name_in
 from coordination.transactions.core.block_wording import in_block_terms
@@ -19,6 +20,7 @@ from ..database import QueryTimeoutError
 from ..event_log.freshness import read_freshness
 from ..format import humanize, labels, links
 from ..format.timestamps import now_ms
+from ..interventions.trail import audit_trail
 from ..limits import COUNT_MAX
 from ..lists import row_templates
 from ..locks.rows import LockDisplayRow, lock_state_label, summarize_owners
@@ -43,7 +45,9 @@ register.filter("reveal_refusal", reveal_refusal)
 register.filter("route", route_name)
 register.filter("thousands", humanize.number)
 register.simple_tag(asset_url, name="asset")
+register.simple_tag(audit_trail, takes_context=True)
 register.simple_tag(other_languages)
+register.simple_tag(page_links, name="history_links")
 register.simple_tag(links.object_url, name="object_of")
 register.simple_tag(links.message_url, name="message_of")
 register.simple_tag(links.queue_url, name="queue_of")

@@ -179,6 +179,7 @@ def schedule(request: HttpRequest) -> HttpResponse:
         current="schedule",
         data=data,
         rows=rows,
+        names=[row["name"] for row in document["schedules"]],
     )
 
 

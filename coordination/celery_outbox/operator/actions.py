@@ -11,6 +11,7 @@ from coordination.admin_base.operator_actions import (
     AdminAction,
     operator_action,
 )
+from coordination.admin_base.posted_filter import posted_filter
 from coordination.admin_base.task_actions import (
     TaskChange,
     audit_name,
@@ -73,7 +74,8 @@ def _change_tasks(attempt: ActionAttempt, ids: list[str]) -> ActionResult:
         attempt.action,
         {using: list(rows) for using, rows in located.found.items() if rows},
         states=change.states,
-        before={"task_id": task_ids[0]} if len(task_ids) == 1 else {},
+        before={"filter": posted_filter(attempt)}
+        | ({"task_id": task_ids[0]} if len(task_ids) == 1 else {}),
         name=audit_name(task_ids),
         **attempt.audit,
     )

@@ -1,12 +1,14 @@
 """Sends tasks again or discards them for an operator, and records that in the audit log."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Final
+from itertools import batched
+from typing import Any, Final
 
 from django.db.models import BooleanField, ExpressionWrapper, Q
 
-from coordination.admin_base.task_actions import BulkOutcome
+from coordination.admin_base.task_actions import TASKS_MAX, BulkOutcome
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
 from coordination.celery_outbox import row_changes
@@ -14,11 +16,10 @@ from coordination.celery_outbox.operator.databases import in_each
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.django_db.connecting import one_line
 from coordination.connections.django_db.own_atomic import OwnAtomic
-from coordination.exceptions import OutcomeUnknown
+from coordination.exceptions import CoordinationError, OutcomeUnknown
 
 AUDIT_OBJECT: Final = "celery_task"
 BATCH: Final = 500
-_LOGGED_BATCHES: Final = 20
 _OPERATIONS: Final = {
     Action.RESEND_CELERY_TASK: row_changes.send_again,
     Action.DISCARD_CELERY_TASK: row_changes.discard,
@@ -37,28 +38,74 @@ def change_messages(
 ) -> BulkOutcome:
     """Change the rows with these ids, by database, that still have one of these states.
 
-    It is one audited action. A database that fails keeps its finished batches, and stops no other.
+    The audit log gets one action for every `TASKS_MAX` rows, which lists the ids of their tasks. A
+    database that fails keeps its finished batches, and stops no other.
     """
-    total = sum(map(len, ids.values()))
-    outcome = BulkOutcome(remaining=total)
-    before = {"count": total, **before}
-    with intervention(
-        action, object=AUDIT_OBJECT, name=name, before=before, actor=actor, reason=reason
-    ) as entry:
+    rows = [(using, row_id) for using, row_ids in ids.items() for row_id in row_ids]
+    parts = list(batched(rows, TASKS_MAX, strict=False)) or [()]
+    total = BulkOutcome(remaining=0)
+    failed: dict[str, Exception] = {}
+    for number, part in enumerate(parts, start=1):
+        details = {"count": len(part), **before}
+        if len(parts) > 1:
+            details["part"] = f"{number} of {len(parts)}"
+        audit = {"name": name, "before": details, "actor": actor, "reason": reason}
         try:
-            errors = in_each(partial(_change, action, ids, states, outcome), ids).errors
-            for using, error in errors.items():
+            outcome = _change_part(action, part, states, failed, audit)
+        except CoordinationError as error:
+            if number == 1:
+                raise
+            # The audit log has refused this part, but the earlier ones stay applied.
+            total.remaining += sum(map(len, parts[number - 1 :]))
+            total.error = error
+            break
+        total.changed += outcome.changed
+        total.skipped += outcome.skipped
+        total.remaining += outcome.remaining
+        total.error = outcome.error or total.error
+    return total
+
+
+def _change_part(
+    action: Action,
+    rows: Sequence[tuple[str, str]],
+    states: Sequence[str],
+    failed: dict[str, Exception],
+    audit: Mapping[str, Any],
+) -> BulkOutcome:
+    """Change rows, given by database and id, as one audited action. Add new errors to `failed`."""
+    ids: dict[str, list[str]] = {}
+    for using, row_id in rows:
+        ids.setdefault(using, []).append(row_id)
+    described = in_each(partial(_read_tasks, ids), [using for using in ids if using not in failed])
+    failed |= described.errors
+    tasks = [task for found in described.found.values() for task in found]
+    task_ids = {row_id: task_id for row_id, task_id, _name in tasks}
+    names = Counter(name for _row_id, _task_id, name in tasks)
+    audit = {**audit, "before": {**audit["before"], "tasks": dict(names.most_common())}}
+    outcome = BulkOutcome(remaining=len(rows))
+    with intervention(action, object=AUDIT_OBJECT, ids=[*task_ids.values()], **audit) as entry:
+        try:
+            change = partial(_change, action, ids, states, outcome)
+            failed |= in_each(change, described.found).errors
+            for using in (using for using in ids if using in failed):
                 entry.error = outcome.error = OutcomeUnknown(
-                    f"The database {using!r} has failed: {one_line(error)}", store=using
+                    f"The database {using!r} has failed: {one_line(failed[using])}", store=using
                 )
         finally:
+            entry.changed_ids = [task_ids[each] for each in outcome.changed if each in task_ids]
             entry.after = {
                 "changed": len(outcome.changed),
                 "skipped": outcome.skipped,
                 "remaining": outcome.remaining,
-                "changed_ids": _batches(outcome.changed[: BATCH * _LOGGED_BATCHES]),
             }
     return outcome
+
+
+def _read_tasks(ids: Mapping[str, Sequence[str]], using: str) -> list[tuple[str, str, str]]:
+    """Return the id of each row, with the id and the name of its task."""
+    rows = CeleryMessage.objects.using(using).values_list("pk", "task_id", "task")
+    return [row for batch in _batches(ids[using]) for row in rows.filter(pk__in=batch)]
 
 
 def _change(

@@ -14,6 +14,7 @@ from coordination.admin_base.operator_actions import (
     AdminAction,
     operator_action,
 )
+from coordination.admin_base.posted_filter import posted_filter
 from coordination.admin_base.task_actions import TaskChange, bulk_result, posted_task_ids
 from coordination.audit.actions import Action
 from coordination.django_tasks.operator import operations
@@ -60,7 +61,9 @@ CHANGES: Final = {
 
 
 def _change_tasks(attempt: ActionAttempt, ids: list[str]) -> ActionResult:
-    outcome = operations.change_tasks(attempt.action, ids, **attempt.audit)
+    outcome = operations.change_tasks(
+        attempt.action, ids, filter_text=posted_filter(attempt), **attempt.audit
+    )
     return bulk_result(CHANGES[attempt.action], outcome)
 
 

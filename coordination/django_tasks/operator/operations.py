@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
+
+from django.db import DatabaseError
 
 from coordination.admin_base.task_actions import BulkOutcome, audit_name
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
+from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks.configured_backends import task_backends
+from coordination.django_tasks.operator.states import listed_tasks
 from coordination.exceptions import CoordinationError, DecryptionFailed, InvalidArgument
 from coordination.runtime.clock import monotonic
 
@@ -17,15 +23,23 @@ TIME_LIMIT_S: Final = 20
 """No further batch starts after this long, so that the page responds before a proxy times out."""
 
 
-def change_tasks(action: Action, ids: Sequence[str], *, actor: str, reason: str) -> BulkOutcome:
-    """Change tasks as one audited action. Batches before an error stay applied."""
+def change_tasks(
+    action: Action, ids: Sequence[str], *, actor: str, reason: str, filter_text: str = ""
+) -> BulkOutcome:
+    """Change tasks as one audited action. Batches before an error stay applied.
+
+    `filter_text` is the filter by which the operator has selected the tasks.
+    """
     outcome = BulkOutcome(remaining=len(ids))
     metadata = {"actor": actor, "reason": reason}
     deadline = monotonic() + TIME_LIMIT_S
+    before = {"count": len(ids), "filter": filter_text}
     with intervention(
-        action, object="task", name=audit_name(ids), before={"count": len(ids)}, **metadata
+        action, object="task", name=audit_name(ids), before=before, ids=ids, **metadata
     ) as entry:
         databases = _require_databases()
+        entry.before["tasks"] = _count_by_name(ids, databases)
+        entry.changed_ids = outcome.changed
         pending = _batches(ids)
         try:
             while pending:
@@ -43,7 +57,6 @@ def change_tasks(action: Action, ids: Sequence[str], *, actor: str, reason: str)
                 "changed": len(outcome.changed),
                 "skipped": outcome.skipped,
                 "remaining": outcome.remaining,
-                "changed_ids": _batches(outcome.changed),  # the log would cut off one long list
             }
     return outcome
 
@@ -90,6 +103,18 @@ def _change_batch(
     outcome.skipped += len(ids)
     outcome.remaining -= len(ids)
     return []
+
+
+def _count_by_name(ids: Sequence[str], databases: Sequence[str]) -> dict[str, int]:
+    """Return how many of the tasks have each name, the most frequent first."""
+    names: Counter[str] = Counter()
+    for using in databases:
+        # The change itself reports a database that fails.
+        with suppress(DatabaseError), statement_deadline(using):
+            for batch in _batches(ids):
+                tasks = listed_tasks(using).filter(pk__in=batch)
+                names.update(tasks.values_list("task", flat=True))
+    return dict(names.most_common())
 
 
 def _batches(ids: Sequence[str]) -> list[Sequence[str]]:

@@ -28,7 +28,7 @@ $$;
 
 -- Return at least the newest p_limit events of the counter shards p_names, in no particular order.
 -- Only the batches that hold them are decoded.
--- Called by StoredCounter.history() and the dashboard's counter queries.
+-- Called by StoredCounter.history().
 CREATE OR REPLACE FUNCTION concord_recent_counter_events(p_names text[], p_limit bigint)
 RETURNS SETOF concord_event LANGUAGE plpgsql STABLE
 SET jit = off SET plan_cache_mode = force_custom_plan AS $$

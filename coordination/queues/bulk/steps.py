@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+from coordination.audit.api import add_details
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
@@ -51,6 +52,7 @@ def run_steps(
     if limit is not None:
         check_count(limit, what="limit")
     op, done, number = op_ids.new(), 0, 0
+    add_details(op=op)  # a message's history leads to the audit log by this id
     cursor: str | None = None
     while limit is None or done < limit:
         size = STEP_SIZE if limit is None else min(STEP_SIZE, limit - done)

@@ -8,7 +8,7 @@ from django.utils.html import escape
 
 from coordination import counter
 from coordination.observing.records import Intervention
-from dashboard.counters.queries import LIST, count_by_state, get_row, recent_changes, shards
+from dashboard.counters.queries import LIST, changes, count_by_state, get_row, shards
 from dashboard.counters.rows import COUNTER_GRAMMAR, CounterState
 from dashboard.format.links import object_url
 from dashboard.format.timestamps import now_ms
@@ -120,7 +120,7 @@ def test_the_page_lists_changes_with_their_actors() -> None:
 
     assert get_row("database stock/7:é") is not None
     assert [
-        (each.version, each.amount, each.actor) for each in recent_changes("database stock/7:é")
+        (each.version, each.amount, each.actor) for each in changes("database stock/7:é").rows
     ] == [
         (2, 2, "ada"),
         (1, -3, ""),
@@ -140,7 +140,7 @@ def test_a_sharded_counter_has_one_page_with_the_sum() -> None:
     assert row is not None
     assert (row.value, row.version) == (120, 20)
     assert sum(cell.value for cell in shards("database hot")) == 120
-    assert len(recent_changes("database hot")) == 20
+    assert len(changes("database hot").rows) == 20
     assert found("") == ["hot"]
     client = signed_in(viewer())
     assert client.get("/counters/database/hot").status_code == HTTPStatus.OK

@@ -16,6 +16,7 @@ import { onResize } from "../parts/chart.js";
 import { setUpCopyLink } from "../parts/copy.js";
 import { setUpCounterDialogs } from "../parts/dialog.js";
 import { HistoryCharts } from "../parts/history_chart.js";
+import { moveOlderLink, showsNewest } from "../parts/history_pager.js";
 import { StatusNote, UpdatingBadge, VerdictBadge } from "../parts/status_note.js";
 import { html, Icon, mount, Time } from "../ui.js";
 
@@ -92,7 +93,7 @@ function Cells() {
 mount("pill", Pill);
 mount("verdict", () => html`<${VerdictBadge} state=${data.verdict} />`);
 mount("sentence", Summary);
-mount("changes", Changes);
+if (showsNewest("changes")) mount("changes", Changes);
 mount("value", Value);
 mount("last", Last);
 mount("cells", Cells);
@@ -110,6 +111,7 @@ effect(() => { document.title = `${number(latest.value.value)} · ${row.value.na
 function applyUpdate(rows, agg) {
   if (rows.length) [row.value] = rows;
   if (agg.changes) changes.value = agg.changes;
+  moveOlderLink("changes", agg.older_changes);
   if (agg.cells) cells.value = agg.cells;
 }
 

@@ -16,6 +16,7 @@ import { summarize, UNRECORDED_RELEASE } from "../lock/summary.js";
 import { onResize } from "../parts/chart.js";
 import { setUpCopyLink } from "../parts/copy.js";
 import { setUpHoldersDialog } from "../parts/dialog.js";
+import { moveOlderLink, showsNewest } from "../parts/history_pager.js";
 import { setUpReveal } from "../parts/reveal.js";
 import { StatusNote, UpdatingBadge, VerdictBadge } from "../parts/status_note.js";
 import { html, Icon, mount, Time } from "../ui.js";
@@ -74,13 +75,13 @@ function Grant({ grant }) {
   const [label, icon, hue] = shell.labels.grants[how] ?? shell.labels.grants.released;
   const end = endOf(grant, dataNow());
   const note = grant.actor ? `${grant.actor}: ${grant.reason}` : "";
-  return html`<tr><td class="cut pm mono main" title=${grant.owner}>${grant.owner}</td><td class="pa mono">${grant.token}</td>
+  return html`<tr><td class="why pm mono main">${grant.owner}${note && html`<small>${note}</small>`}</td><td class="pa mono">${grant.token}</td>
     <td class="mono"><${Time} ms=${grant.granted} format="ms" /></td><td class="mono">${end === null ? html`<span class="dim">–</span>` : html`<${Time} ms=${end} format="ms" />`}</td>
     <td class="r pb mono">${span(Math.max(0, (end ?? dataNow()) - grant.granted))}</td><td class="r mono">${grant.waited === null ? "" : span(grant.waited)}</td>
-    <td class="ps"><span class="st" data-s=${hue} title=${note}><${Icon} name=${icon} />${label}</span></td></tr>`;
+    <td class="ps"><span class="st" data-s=${hue}><${Icon} name=${icon} />${label}</span></td></tr>`;
 }
 
-const Grants = () => html`<table class="t ph2"><caption class="vh">${t("Grants, newest first")}</caption><thead><tr><th scope="col" class="cut">${t("Owner")}</th><th scope="col">${t("Token")}</th><th scope="col">${t("Granted")}</th><th scope="col">${t("Ended")}</th><th scope="col" class="r">${t("Hold time")}</th><th scope="col" class="r">${t("Wait time")}</th><th scope="col">${t("Status")}</th></tr></thead>
+const Grants = () => html`<table class="t ph2 grants"><caption class="vh">${t("Grants, newest first")}</caption><thead><tr><th scope="col">${t("Owner")}</th><th scope="col">${t("Token")}</th><th scope="col">${t("Granted")}</th><th scope="col">${t("Ended")}</th><th scope="col" class="r">${t("Hold time")}</th><th scope="col" class="r">${t("Wait time")}</th><th scope="col">${t("Status")}</th></tr></thead>
   <tbody>${grants.value.length === 0 ? html`<tr><td class="pm dim">${t("none yet")}</td><td></td><td></td><td></td><td></td><td></td><td></td></tr>`
     : grants.value.slice(0, data.grant_rows).map((grant) => html`<${Grant} key=${grant.token} grant=${grant} />`)}</tbody></table><${Omitted} />`;
 
@@ -162,10 +163,10 @@ mount("pill", Pill);
 mount("verdict", () => html`<${VerdictBadge} state=${data.verdict} />`);
 mount("sentence", Summary);
 mount("lanes", LanesCard);
-mount("grants", Grants);
+if (showsNewest("grants")) mount("grants", Grants);
 mount("holder", Holder);
 mount("queue", Queue);
-mount("refusals", Refusals);
+if (showsNewest("refusals")) mount("refusals", Refusals);
 const lanes = document.getElementById("lanes");
 onResize(lanes, (found) => {
   width.value = found;
@@ -209,6 +210,8 @@ function applyUpdate(rows, agg) {
   if (rows.length) [recorded.value] = rows;
   if (agg.grants) past.value = agg.grants;
   if (agg.refusals) refusals.value = agg.refusals;
+  moveOlderLink("grants", agg.older_grants);
+  moveOlderLink("refusals", agg.older_refusals);
 }
 
 subscribe(new Topic(`lock:${data.key}`, {

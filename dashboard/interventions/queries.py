@@ -71,7 +71,7 @@ def latest_interventions(
     """
     records = (
         audited_actions(using)
-        .exclude(final_status__in=REJECTED)
+        .exclude(final_status__in=(*REJECTED, EntryStatus.NOTHING_TO_DO))
         .exclude(action=Action.VIEW_PAYLOAD)
     )
     if period_ms:

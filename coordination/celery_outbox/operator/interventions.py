@@ -31,6 +31,7 @@ def change_messages(
     ids: Mapping[str, Sequence[str]],
     *,
     states: Sequence[str],
+    missing: int = 0,
     before: Mapping[str, object],
     name: str,
     actor: str,
@@ -39,7 +40,8 @@ def change_messages(
     """Change the rows with these ids, by database, that still have one of these states.
 
     The audit log gets one action for every `TASKS_MAX` rows, which lists the ids of their tasks. A
-    database that fails keeps its finished batches, and stops no other.
+    database that fails keeps its finished batches, and stops no other. `missing` is the number of
+    chosen tasks that no longer have a row.
     """
     rows = [(using, row_id) for using, row_ids in ids.items() for row_id in row_ids]
     parts = list(batched(rows, TASKS_MAX, strict=False)) or [()]
@@ -51,7 +53,7 @@ def change_messages(
             details["part"] = f"{number} of {len(parts)}"
         audit = {"name": name, "before": details, "actor": actor, "reason": reason}
         try:
-            outcome = _change_part(action, part, states, failed, audit)
+            outcome = _change_part(action, part, states, failed, audit, missing=missing)
         except CoordinationError as error:
             if number == 1:
                 raise
@@ -59,6 +61,7 @@ def change_messages(
             total.remaining += sum(map(len, parts[number - 1 :]))
             total.error = error
             break
+        missing = 0
         total.changed += outcome.changed
         total.skipped += outcome.skipped
         total.remaining += outcome.remaining
@@ -72,6 +75,8 @@ def _change_part(
     states: Sequence[str],
     failed: dict[str, Exception],
     audit: Mapping[str, Any],
+    *,
+    missing: int,
 ) -> BulkOutcome:
     """Change rows, given by database and id, as one audited action. Add new errors to `failed`."""
     ids: dict[str, list[str]] = {}
@@ -83,7 +88,7 @@ def _change_part(
     task_ids = {row_id: task_id for row_id, task_id, _name in tasks}
     names = Counter(name for _row_id, _task_id, name in tasks)
     audit = {**audit, "before": {**audit["before"], "tasks": dict(names.most_common())}}
-    outcome = BulkOutcome(remaining=len(rows))
+    outcome = BulkOutcome(remaining=len(rows), skipped=missing)
     with intervention(action, object=AUDIT_OBJECT, ids=[*task_ids.values()], **audit) as entry:
         try:
             change = partial(_change, action, ids, states, outcome)
@@ -94,6 +99,7 @@ def _change_part(
                 )
         finally:
             entry.changed_ids = [task_ids[each] for each in outcome.changed if each in task_ids]
+            entry.counts = outcome.counts
             entry.after = {
                 "changed": len(outcome.changed),
                 "skipped": outcome.skipped,

@@ -12,6 +12,7 @@ from django.db import DatabaseError
 from coordination.admin_base.task_actions import BulkOutcome, audit_name
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
+from coordination.audit.results import ONE_CHANGE
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.states import listed_tasks
@@ -50,9 +51,8 @@ def change_tasks(
         except CoordinationError as error:
             outcome.error = error
         finally:
-            # The log must not call an action refused after a part of it took effect.
-            if not (outcome.changed and outcome.error and outcome.error.applied is False):
-                entry.error = outcome.error
+            entry.counts = outcome.counts
+            entry.error = outcome.error
             entry.after = {
                 "changed": len(outcome.changed),
                 "skipped": outcome.skipped,
@@ -71,6 +71,7 @@ def run_schedule(name: str, *, actor: str, reason: str) -> str:
 
         result_id = run_now(name)
         entry.after["result_id"] = result_id
+        entry.counts = ONE_CHANGE
     return result_id
 
 

@@ -6,6 +6,7 @@ from playwright.sync_api import expect
 
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
+from coordination.audit.results import ONE_CHANGE
 from tests.support.audit_log import WHO
 from tests.support.dashboard import counters, locks
 from tests.support.dashboard.browser.looks import take
@@ -29,8 +30,8 @@ def test_no_grant_is_cut_off_at_1280_px(web, open_tab):
     before = {"store": "redis", "kind": "lock"}
     with intervention(
         Action.FORCE_RELEASE_LOCK, object="lock", name="order:1", before=before, **WHO
-    ):
-        pass
+    ) as entry:
+        entry.counts = ONE_CHANGE
     with open_tab(web, User.objects.create_superuser("otto")) as page:
         page.set_viewport_size({"width": 1280, "height": 800})
         live(page, "/locks/redis/lock/order:1")

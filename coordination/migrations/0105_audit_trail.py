@@ -20,10 +20,11 @@ MENTIONS = """USING gin ((
 class Migration(OnlineMigration):
     dependencies = [("coordination", "0103_celery_endings")]
     operations = [
+        # Not a partial index, because the planner ignores the statistics of those.
         AddPostgreSQLIndex(
             "concord_audit_trail",
             table="concord_audit_entry",
-            definition="(left(name, 200), at, number) WHERE intent_id IS NULL",
+            definition="(left(name, 200), at, number)",
         ),
         AddPostgreSQLIndex(
             "concord_audit_mentions", table="concord_audit_entry", definition=MENTIONS

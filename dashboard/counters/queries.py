@@ -108,7 +108,8 @@ def get_rows(keys: list[str]) -> dict[str, CounterDisplayRow]:
     if not keys:
         return {}
     queryset = CounterRecord.objects.using(records_alias()).filter(key__in=keys).values(*_COLUMNS)
-    return {row["key"]: CounterDisplayRow.from_record(row) for row in queryset}
+    rows = with_total_writes([CounterDisplayRow.from_record(row) for row in queryset])
+    return {row.key: row for row in rows}
 
 
 def history(key: str) -> CounterHistory:
@@ -134,9 +135,11 @@ def changes(key: str, cursor: HistoryCursor | None = None) -> HistoryPage[Counte
     return HistoryPage(tuple(change for change in parsed if change is not None), page.older)
 
 
-def with_total_writes(rows: Sequence[CounterDisplayRow], _now_ms: int) -> list[CounterDisplayRow]:
+def with_total_writes(rows: Sequence[CounterDisplayRow]) -> list[CounterDisplayRow]:
     """Return the rows with the writes of all shards. A record has only those of its own."""
     sharded = [row.key for row in rows if row.rows > 1]
+    if not sharded:
+        return list(rows)
     records = CounterRecord.objects.using(records_alias()).filter(key__in=sharded)
     totals = dict(records.values_list("key", total_writes()))
     return [replace(row, writes=totals.get(row.key, row.writes)) for row in rows]
@@ -203,17 +206,18 @@ def _read_page(
                 _state_part(using, state, cursor, backwards=backwards, now_ms=now_ms)
                 for state in states
             ]
-            return _merge(parts, backwards=backwards, limit=limit)
+            return with_total_writes(_merge(parts, backwards=backwards, limit=limit))
         queryset = seek(
             matching_records(using, row_filter, now_ms), RANK_ORDER, cursor, backwards=backwards
         )
-        return matching_rows(
+        rows = matching_rows(
             WINDOW.cover(using, row_filter, now_ms).restrict(queryset),
             CounterDisplayRow.from_record,
             row_filter=row_filter,
             now_ms=now_ms,
             limit=limit,
         )
+        return with_total_writes(rows)
 
 
 def _merge(parts: list[QuerySet[Any]], *, backwards: bool, limit: int) -> list[CounterDisplayRow]:

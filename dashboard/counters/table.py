@@ -36,7 +36,7 @@ def _recent_changes(now_ms: int) -> _ChangesSince:
 TABLE: Final = RecordTable(
     records=matching_records,
     to_row=CounterDisplayRow.from_record,
-    complete=with_total_writes,
+    complete=lambda rows, _now_ms: with_total_writes(rows),
     window=WINDOW,
     sorts=(
         SortColumn(key="name", label=_("Name"), by="name"),

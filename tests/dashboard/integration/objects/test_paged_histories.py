@@ -2,21 +2,19 @@
 
 import pytest
 from django.contrib.auth.models import User
-from django.db import connection
 
 from coordination import counter
-from coordination.connections.django_db import database
 from coordination.locks.observe.records import LockRefusal
-from coordination.observing.storage.reading import read_events
-from coordination.observing.storage.writing import insert_events
 from dashboard.counters import queries as counter_queries
 from dashboard.event_log import queries as event_queries
+from tests.support.audit_log import WHO
 from tests.support.celery_rows import celery_outbox, store_messages
 from tests.support.dashboard import counters, locks
 from tests.support.dashboard.trails import history_pages
 from tests.support.dashboard.transactions import Story, observe
 from tests.support.dashboard.users import signed_in, viewer
 from tests.support.databases import ALIASES
+from tests.support.observing.observer_steps import run_sql
 
 __all__ = ["celery_outbox"]
 
@@ -28,26 +26,19 @@ def client():
     return signed_in(viewer())
 
 
-def pack_counter_events():
-    """Move the observed events into batches of seven, as the pruner does with larger ones."""
-    events = read_events("default", 0, 10**9, "counter")
-    with connection.cursor() as cursor:
-        cursor.execute("DELETE FROM concord_event_row WHERE object = 'counter' AND seq > 0")
-    for start in range(0, len(events), 7):
-        database.run("default", *insert_events(events[start : start + 7]))
-
-
 @pytest.mark.parametrize("shards", [1, 4])
 def test_a_counters_changes_in_batches_in_rows_and_unobserved(client, shards, monkeypatch):
     monkeypatch.setattr(counter_queries, "CHANGE_ROWS", 5)
     hot, other = (counter(name, shards=shards, using="database") for name in ("hot", "other"))
     for number in range(36):
-        hot.add(op_id=f"op-{number}")
+        if number in (3, 17):  # an operator's change is never packed
+            hot.adjust(1, op_id=f"op-{number}", **WHO)
+        else:
+            hot.add(op_id=f"op-{number}")
         other.add()
-        if number in (20, 28):
+        if number in (2, 11, 23, 28):
             counters.observe()
-        if number == 20:
-            pack_counter_events()
+    assert run_sql("SELECT 1 FROM concord_event_batch WHERE object = 'counter'")
 
     pages = history_pages(client, "/counters/database/hot", "changes")
 

@@ -70,7 +70,8 @@ def read_trail(
     names = [name for name in dict.fromkeys(subject.names) if name and not unstorable_reason(name)]
     if not names:
         return HistoryPage(())
-    actions = _candidates(using, subject)
+    # To order by `at` itself, PostgreSQL might follow that column's index through the whole log.
+    actions = _candidates(using, subject).alias(time=Coalesce("at", "at"))
     if not may_audit:
         actions = actions.exclude(final_status__in=REJECTED)
     ops = _bulk_ops(using, names) if subject.kind in _ENTRY_OBJECTS else []
@@ -79,8 +80,8 @@ def read_trail(
     )
     mentioned = actions.filter(number__in=_mentioning(using, [*names, *ops]))
     first, second = (
-        rows_below(_with_columns(part, names), cursor, time="at", number="number")[: TRAIL_ROWS + 1]
-        for part in (named, mentioned)
+        rows_below(part, cursor, time="time", number="number")[: TRAIL_ROWS + 1]
+        for part in (_with_columns(named, names), _with_columns(mentioned, names))
     )
     found = {row["number"]: row for row in first.union(second, all=True)}
     rows = sorted(found.values(), key=lambda row: (row["at"], row["number"]), reverse=True)

@@ -24,7 +24,7 @@ class Migration(OnlineMigration):
         AddPostgreSQLIndex(
             "concord_audit_trail",
             table="concord_audit_entry",
-            definition="(left(name, 200), at, number)",
+            definition="(left(name, 200), coalesce(at, at), number)",
         ),
         AddPostgreSQLIndex(
             "concord_audit_mentions", table="concord_audit_entry", definition=MENTIONS

@@ -272,8 +272,8 @@ def test_the_interventions_can_be_paged_to_the_first(root):
 
 def test_a_page_reads_only_the_entries_that_it_shows(viewer):
     counters.record("stock", 1, store="redis")
-    interventions(500, object="counter", action="adjust_counter", name="stock")
-    interventions(500, first=501, object="counter", before={"ids": [["other"]]})
+    interventions(200, object="counter", action="adjust_counter", name="stock")
+    interventions(1_800, first=201, object="counter", before={"ids": [["other"]]})
     read = """SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class
         WHERE relname LIKE 'concord_audit%'"""
     with transaction.atomic(), connection.cursor() as cursor:

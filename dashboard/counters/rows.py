@@ -15,6 +15,7 @@ from django.utils.translation import gettext as _
 
 from coordination.counters.core.events import change_kind, counter_key
 from coordination.counters.core.types import DELETED
+from coordination.security.redaction import redact_text
 
 from ..format import labels
 from ..format.timestamps import epoch_ms
@@ -80,7 +81,7 @@ class LastChange:
             after=int(data.get("after") or 0),
             node=data.get("node") or "",
             actor=data.get("actor") or "",
-            reason=data.get("reason") or "",
+            reason=redact_text(data.get("reason") or ""),
             count=int(data.get("count") or 1),
         )
 
@@ -293,7 +294,7 @@ class CounterChangeRow:
                 after=int(data["after"]),
                 node=row["node"],
                 actor=row["actor"],
-                reason=str(data.get("reason", "")),
+                reason=redact_text(str(data.get("reason", ""))),
             )
         except KeyError, TypeError, ValueError:
             return None

@@ -3,11 +3,11 @@
 import getpass
 import logging
 import os
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import batched, islice
 from typing import Any, Final
 
 from coordination import conf
@@ -47,6 +47,8 @@ class RunningIntervention:
     object: str
     before: dict[str, Any] = field(default_factory=dict)
     after: dict[str, Any] = field(default_factory=dict)
+    changed_ids: list[str] | None = None
+    """For an action on several objects, the ids of those that it has changed."""
     counts: ActionCounts | None = None
     """Each action must set this. Otherwise its outcome is recorded as unknown."""
     problem: str = ""
@@ -102,6 +104,7 @@ def intervention(
     actor: Any,
     reason: Any,
     before: Mapping[str, Any] | None = None,
+    ids: Sequence[str] = (),
 ) -> Iterator[RunningIntervention]:
     """Record the block in the audit log as one operator action.
 
@@ -109,6 +112,9 @@ def intervention(
 
     Validate the arguments inside the block, so that a refusal is recorded too. Inside another
     intervention on the same kind of `object`, the block is a step of that one and gets no entries.
+
+    `ids` are those of the objects that an action on several has selected. The "started" entry lists
+    them, so that their pages find the action even if its process dies.
 
     Raises:
         NotPermitted: COORDINATION["READ_ONLY"] is set.
@@ -120,13 +126,17 @@ def intervention(
         outer = None
     if outer is not None and outer.object == object:
         yield running
+        if running.changed_ids:
+            outer.changed_ids = outer.changed_ids or []
+            outer.changed_ids += running.changed_ids
         return
     entry = new_entry(action, object=object, name=name, actor=actor, reason=reason, before=before)
     if conf.current().read_only and action is not Action.VIEW_PAYLOAD:
         refusal = NotPermitted(_READ_ONLY)
         _append_or_log(entry | _columns(conclude(None, error=refusal), after={}))
         raise refusal
-    number = _append_intent(entry)
+    selected = {} if not ids or list(ids) == [name] else _id_lists("ids", ids)
+    number = _append_intent(entry | {"before": entry["before"] | selected})
     token = _running.set(running)
     try:
         yield running
@@ -141,6 +151,8 @@ def intervention(
             _collect(result)
         entry |= _columns(result, after=running.after)
         entry |= {"before": _plain(running.before), "intent_id": number}
+        if running.changed_ids is not None:
+            entry["after"] |= _id_lists("changed_ids", running.changed_ids)
         if number is None:
             logger.warning("Not in the audit log: %s", repository.summary(entry))
         else:
@@ -152,6 +164,12 @@ def _collect(result: ActionResult) -> None:
         entry_point, results = collector
         if entry_point in {"", _origin.get()[0]}:
             results.append(result)
+
+
+def add_details(**details: Any) -> None:
+    """Add to `before` in the result of the enclosing `intervention()`, if there is one."""
+    if (running := _running.get()) is not None:
+        running.before |= details
 
 
 def record_refusal(
@@ -257,6 +275,11 @@ def _text(value: Any) -> str:
         return "" if value is None else note_text(value, what="value")
     except InvalidArgument:
         return _text(short_repr(value))
+
+
+def _id_lists(key: str, ids: Sequence[str]) -> dict[str, list[list[str]]]:
+    """Return all the ids under `key`, in lists of `ITEMS_MAX`."""
+    return {key: [list(map(_text, batch)) for batch in batched(ids, ITEMS_MAX, strict=False)]}
 
 
 def _plain(value: Any, depth: int = 0) -> Any:

@@ -1,6 +1,5 @@
 """Formats the doctor's findings as text or JSON."""
 
-import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -44,8 +43,8 @@ class DoctorFindings:
         return answered and not any(map(_is_error, self.messages))
 
 
-def as_text(findings: DoctorFindings) -> str:
-    """Format the report of `concord doctor` as text.
+def as_lines(findings: DoctorFindings) -> list[str]:
+    """Format the report of `concord doctor` as lines of text.
 
     It has one line for each server and process, followed by the check messages, the system's health
     status and a summary.
@@ -67,13 +66,13 @@ def as_text(findings: DoctorFindings) -> str:
         for problem in (*health.problems, *notices):
             lines += map(printable, _problem_lines(problem))
     lines.append(_summary(findings))
-    return "\n".join(lines) + "\n"
+    return [part for line in lines for part in line.split("\n")]
 
 
-def as_json(findings: DoctorFindings) -> str:
+def as_json(findings: DoctorFindings) -> dict[str, Any]:
     """Return the findings as one JSON document."""
     health = findings.health
-    document = {
+    return {
         "good": findings.is_good,
         "servers": [
             {
@@ -96,11 +95,10 @@ def as_json(findings: DoctorFindings) -> str:
         "health": health
         and {
             "status": health.status,
-            "problems": [_problem_json(each) for each in health.problems],
-            "notices": [_problem_json(each) for each in health.notices],
+            "problems": [problem_json(each) for each in health.problems],
+            "notices": [problem_json(each) for each in health.notices],
         },
     }
-    return json.dumps(document, indent=2) + "\n"
 
 
 def _is_error(message: CheckMessage) -> bool:
@@ -125,7 +123,8 @@ def _problem_lines(problem: Problem) -> Iterator[str]:
         yield f"{_INDENT}$ {problem.command}"
 
 
-def _problem_json(problem: Problem) -> dict[str, Any]:
+def problem_json(problem: Problem) -> dict[str, Any]:
+    """Return a health problem as the commands print it with `--json`."""
     return {
         "cause": problem.cause,
         "subject": problem.subject,

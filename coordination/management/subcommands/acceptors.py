@@ -1,7 +1,5 @@
 """Show the status of the Paxos acceptors, bootstrap them, or repair one."""
 
-import json
-import sys
 from argparse import ArgumentParser
 from collections.abc import Mapping
 from typing import Any
@@ -15,7 +13,7 @@ from coordination.consensus.operations import bootstrap
 from coordination.consensus.stores.backends import quorum
 from coordination.consensus.stores.paxos.store import PaxosRegisters
 from coordination.management.command_origin import command_origin
-from coordination.management.output import write_lines
+from coordination.management.output import add_json_argument, write_report
 
 DEADLINE_MS = 10_000
 
@@ -48,7 +46,7 @@ def add_arguments(parser: ArgumentParser) -> None:
         "must have finished.",
     )
     parser.add_argument("--reason", default="", help="Reason to record in the audit log.")
-    parser.add_argument("--json", action="store_true", help="Print one JSON document.")
+    add_json_argument(parser)
 
 
 def handle(options: Mapping[str, Any]) -> int:
@@ -61,16 +59,19 @@ def handle(options: Mapping[str, Any]) -> int:
         _run_action(registers, options)
     statuses = operations.acceptor_statuses(registers, deadline_ms=DEADLINE_MS)
     voters = sum(can_vote for _, can_vote, _ in statuses)
-    if options["json"]:
-        acceptors = [
-            {"alias": alias, "counts": can_vote, "detail": detail}
-            for alias, can_vote, detail in statuses
-        ]
-        sys.stdout.write(json.dumps({"counting": voters, "acceptors": acceptors}) + "\n")
-    else:
-        for alias, can_vote, detail in statuses:
-            write_lines(f"{'good' if can_vote else 'BAD '}  {alias}  {detail}")
+    acceptors = [
+        {"alias": alias, "counts": can_vote, "detail": detail}
+        for alias, can_vote, detail in statuses
+    ]
+    write_report(options, {"counting": voters, "acceptors": acceptors}, _as_lines)
     return 0 if voters > len(statuses) // 2 else 1
+
+
+def _as_lines(report: Mapping[str, Any]) -> list[str]:
+    return [
+        f"{'good' if each['counts'] else 'BAD '}  {each['alias']}  {each['detail']}"
+        for each in report["acceptors"]
+    ]
 
 
 def _run_action(registers: PaxosRegisters, options: Mapping[str, Any]) -> None:

@@ -1,7 +1,5 @@
 """Verify the audit log's hash chain, or export its entries."""
 
-import json
-import sys
 from argparse import ArgumentParser
 from collections.abc import Mapping
 from dataclasses import asdict
@@ -9,7 +7,7 @@ from typing import Any
 
 from coordination.audit import repository
 from coordination.audit.verification import verify
-from coordination.management.output import write_lines
+from coordination.management.output import add_json_argument, write_records, write_report
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -17,30 +15,31 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument(
         "action",
         choices=("verify", "export"),
-        help="verify names altered and missing entries. export prints one JSON object per entry.",
+        help="verify names altered and missing entries. export prints one JSON object per entry, "
+        "or with --json one document with the list `entries`.",
     )
     parser.add_argument(
         "--anchor",
         metavar="HEAD",
         help="With verify, also check that the log still contains this head of an earlier run.",
     )
-    parser.add_argument("--json", action="store_true", help="With verify, print one JSON document.")
+    add_json_argument(parser)
 
 
 def handle(options: Mapping[str, Any]) -> int:
     """Export or verify the log. Return 1 if an entry is altered, missing or cannot be checked."""
     if options["action"] == "export":
-        for entry in repository.entries(up_to=repository.read_end().last_number):
-            sys.stdout.write(json.dumps(entry, sort_keys=True) + "\n")
+        entries = repository.entries(up_to=repository.read_end().last_number)
+        write_records(options, "entries", entries)
         return 0
     report = verify(options["anchor"])
-    if options["json"]:
-        lines = [json.dumps(asdict(report))]
-    elif report.problems:
-        lines = [problem.message for problem in report.problems]
-    elif report.entries:
-        lines = [f"The audit log is intact. Entries: {report.entries}", f"Head: {report.head}"]
-    else:
-        lines = ["The audit log is empty."]
-    write_lines(*lines)
+    write_report(options, asdict(report), _as_lines)
     return 1 if report.problems else 0
+
+
+def _as_lines(report: Mapping[str, Any]) -> list[str]:
+    if report["problems"]:
+        return [problem["message"] for problem in report["problems"]]
+    if report["entries"]:
+        return [f"The audit log is intact. Entries: {report['entries']}", f"Head: {report['head']}"]
+    return ["The audit log is empty."]

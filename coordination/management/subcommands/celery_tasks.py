@@ -1,6 +1,5 @@
 """List the unsuccessful, waiting or resent tasks of CELERY_OUTBOX, or resend or discard them."""
 
-import json
 import sys
 from argparse import ArgumentParser
 from collections import Counter
@@ -27,7 +26,12 @@ from coordination.connections.django_db.connecting import one_line
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.timestamps import from_us
 from coordination.management.command_origin import command_origin
-from coordination.management.output import write_lines, write_table
+from coordination.management.output import (
+    add_json_argument,
+    table_lines,
+    write_progress,
+    write_report,
+)
 
 _STATES: Final = {
     "lost": (CeleryState.LOST,),
@@ -101,7 +105,7 @@ def add_arguments(parser: ArgumentParser) -> None:
         "--reason", default="", help="Reason to record in the audit log (at least ten characters)."
     )
     parser.add_argument("--no-input", action="store_true", help="Do not ask for confirmation.")
-    parser.add_argument("--json", action="store_true", help="Print one JSON document.")
+    add_json_argument(parser)
 
 
 def handle(options: Mapping[str, Any]) -> int:
@@ -111,21 +115,22 @@ def handle(options: Mapping[str, Any]) -> int:
     filters = {key: options[key] for key in _FILTERS if options[key] is not None}
     if options["resent"]:
         condition = Q(**filters) & (in_states(states) if options["state"] else Q())
-        return _list_resent(condition, as_json=options["json"])
+        return _list_resent(condition, options)
     with command_origin():
         if options["action"]:
             _check_action(options, names, filters)
         tasks = _MatchingTasks()
         condition = Q(state__in=states, **filters)
         errors = in_each(partial(_find, tasks, condition, with_ids=bool(options["action"]))).errors
-        if not options["json"]:
-            groups = sorted(tasks.counts.items())
-            _write_table(("count", *_COLUMNS), [(f"{count:,}", *group) for group, count in groups])
-        outcome = _apply(options, tasks, states, filters) if options["action"] else None
-    if options["json"]:
-        sys.stdout.write(json.dumps(_as_json(tasks, outcome, list(errors)), indent=2) + "\n")
-    elif outcome is not None:
-        write_lines(_describe(options["action"], outcome))
+        report = _report(_groups(tasks), errors)
+        outcome = None
+        if options["action"]:
+            write_progress(options, *_group_lines(report))  # before the operator confirms
+            outcome = _apply(options, tasks, states, filters)
+    if outcome is not None:
+        report |= {"changed": len(outcome.changed), "skipped": outcome.skipped}
+    as_lines = partial(_outcome_lines, options["action"]) if options["action"] else _group_lines
+    write_report(options, report, as_lines)
     if outcome is not None and outcome.error is not None:
         raise CommandError(f"{outcome.error} Run the command again.", returncode=2)
     _require_all_databases(errors)
@@ -139,16 +144,10 @@ def _require_all_databases(errors: Mapping[str, Exception]) -> None:
         raise CommandError(f"The tasks of a database are left out. {failures}", returncode=2)
 
 
-def _list_resent(condition: Q, *, as_json: bool) -> int:
+def _list_resent(condition: Q, options: Mapping[str, Any]) -> int:
     results = in_each(partial(_find_resent, condition))
     tasks = [task for found in results.found.values() for task in found]
-    if as_json:
-        document = {"tasks": tasks, "changed": 0, "unreadable_databases": list(results.errors)}
-        sys.stdout.write(json.dumps(document, indent=2) + "\n")
-    else:
-        shown = (task | {"arguments": task["arguments"] or "-"} for task in tasks)
-        rows = [[str(task[column]) for column in _RESENT_COLUMNS] for task in shown]
-        _write_table(_RESENT_COLUMNS, rows)
+    write_report(options, _report(tasks, results.errors), _resent_lines)
     _require_all_databases(results.errors)
     return int(any(task["state"] in _PROBLEMS for task in tasks))
 
@@ -229,7 +228,6 @@ def _confirm(action: Action, count: int) -> None:
     if not sys.stdin.isatty():
         raise CommandError("There is no terminal on which to confirm. Add --no-input.")
     verb = "Discard" if action is Action.DISCARD_CELERY_TASK else "Send again"
-    sys.stdout.flush()
     sys.stderr.write(f"{verb}: {_count(count)}. Type 'yes' to continue: ")
     sys.stderr.flush()
     if sys.stdin.readline().strip() != "yes":
@@ -240,34 +238,45 @@ def _count(count: int) -> str:
     return f"{count:,} task{'' if count == 1 else 's'}"
 
 
-def _write_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    if rows:
-        write_table([header, *rows])
-    else:
-        write_lines("No task matches.")
+def _groups(tasks: _MatchingTasks) -> list[dict[str, Any]]:
+    return [
+        dict(zip(_COLUMNS, group, strict=True), count=count)
+        for group, count in sorted(tasks.counts.items())
+    ]
 
 
-def _describe(action: Action, outcome: BulkOutcome) -> str:
-    count = _count(len(outcome.changed))
+def _report(tasks: list[dict[str, Any]], errors: Mapping[str, Exception]) -> dict[str, Any]:
+    return {"tasks": tasks, "changed": 0, "unreadable_databases": list(errors)}
+
+
+def _group_lines(report: Mapping[str, Any]) -> list[str]:
+    groups = [group | {"count": f"{group['count']:,}"} for group in report["tasks"]]
+    return _table(("count", *_COLUMNS), groups)
+
+
+def _resent_lines(report: Mapping[str, Any]) -> list[str]:
+    tasks = [task | {"arguments": task["arguments"] or "-"} for task in report["tasks"]]
+    return _table(_RESENT_COLUMNS, tasks)
+
+
+def _table(columns: Sequence[str], rows: Sequence[Mapping[str, Any]]) -> list[str]:
+    if not rows:
+        return ["No task matches."]
+    return table_lines([columns, *([str(row[column]) for column in columns] for row in rows)])
+
+
+def _outcome_lines(action: Action, report: Mapping[str, Any]) -> list[str]:
+    if not report["tasks"]:
+        return []
+    count, skipped = _count(report["changed"]), report.get("skipped")
     text = f"The sweeper will send {count} again."
     if action is Action.DISCARD_CELERY_TASK:
         text = f"Discarded {count}."
-    if outcome.skipped:
-        text += f" Skipped {_count(outcome.skipped)} whose state has changed, or without arguments."
-    if outcome.skipped and action is Action.RESEND_CELERY_TASK:
+    if skipped:
+        text += f" Skipped {_count(skipped)} whose state has changed, or without arguments."
+    if skipped and action is Action.RESEND_CELERY_TASK:
         text += (
             " Without ENCRYPTION, a task whose call has a secret loses its arguments when it fails "
             "or is lost, and cannot be sent again."
         )
-    return text
-
-
-def _as_json(
-    tasks: _MatchingTasks, outcome: BulkOutcome | None, unreadable: list[str]
-) -> dict[str, Any]:
-    groups = [
-        dict(zip(_COLUMNS, group, strict=True), count=count)
-        for group, count in sorted(tasks.counts.items())
-    ]
-    changed = len(outcome.changed) if outcome else 0
-    return {"tasks": groups, "changed": changed, "unreadable_databases": unreadable}
+    return [text]

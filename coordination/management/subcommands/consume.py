@@ -1,7 +1,6 @@
 """Run a handler for each message of a queue, until stopped."""
 
 import math
-import sys
 import threading
 from argparse import ArgumentParser, ArgumentTypeError
 from collections.abc import Callable, Mapping
@@ -11,6 +10,7 @@ from typing import Any
 from django.core.management.base import CommandError
 from django.utils.module_loading import import_string
 
+from coordination.management.output import write_progress
 from coordination.queues.api import Queue, queue
 from coordination.queues.client.consumer_options import ConsumerOptions, Pool
 from coordination.queues.declared_consumers import declared_consumers
@@ -79,8 +79,9 @@ def handle(options: Mapping[str, Any]) -> None:
     selection = {name: options[name] for name in ("queue", "handler", "using")}
     handler = LoadedHandler(partial(_find_function, selection), chosen.atomic)
     # Print the queue's name, because a consumer with a mistyped name would wait silently forever.
-    sys.stdout.write(f"consuming {source.name!r} on {source.store.alias!r}, {chosen.describe()}\n")
-    sys.stdout.flush()
+    write_progress(
+        options, f"consuming {source.name!r} on {source.store.alias!r}, {chosen.describe()}"
+    )
     ended, key = threading.Event(), f"{source.store.alias} {source.name}"
     send_heartbeats = partial(send_heartbeats_until, ended, ProcessKind.CONSUME, consumes=key)
     with (

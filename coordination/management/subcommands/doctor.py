@@ -17,6 +17,7 @@ from coordination.doctor import Probe, health_messages, processes, report
 from coordination.doctor.runner import probe_all
 from coordination.health.api import read_health, reset_health
 from coordination.health.types import Health
+from coordination.management.output import add_json_argument, write_report
 from coordination.supervisor import skipped_modules
 
 DEADLINE_MS = 8_000
@@ -25,7 +26,7 @@ LEVELS = {"ERROR": ERROR, "WARNING": WARNING}
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Add the command's options."""
-    parser.add_argument("--json", action="store_true", help="Print one JSON document.")
+    add_json_argument(parser)
     parser.add_argument(
         "--fail-level",
         choices=LEVELS,
@@ -60,7 +61,7 @@ def handle(options: Mapping[str, Any]) -> None:
                 messages += skipped  # no sweeper has reported them
         messages = [message for message in messages if not message.is_silenced()]
         findings = report.DoctorFindings(probes, messages, health)
-        sys.stdout.write(report.as_json(findings) if options["json"] else report.as_text(findings))
+        write_report(options, findings, report.as_lines, report.as_json)
     level = LEVELS[options["fail_level"]]
     if not findings.is_good or any(message.level >= level for message in messages):
         sys.exit(1)

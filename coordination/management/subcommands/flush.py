@@ -1,10 +1,8 @@
 """Write the pending changes of write-back caches to the database, until stopped."""
 
-import json
-import sys
 import threading
 from argparse import ArgumentParser
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict
 from typing import Any
 
@@ -23,7 +21,7 @@ from coordination.caches.operations import report_flushes
 from coordination.exceptions import CoordinationError
 from coordination.kernel.suggestions import unknown_message
 from coordination.management.command_origin import command_origin
-from coordination.management.output import write_lines
+from coordination.management.output import add_json_argument, write_report
 from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.runtime.attempt_context import run_worker_job
 from coordination.runtime.shutdown import stop_on_signal
@@ -48,9 +46,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--reason", default="", help="With --once, the reason to record in the audit log."
     )
-    parser.add_argument(
-        "--json", action="store_true", help="Print each cache's write counts as JSON."
-    )
+    add_json_argument(parser)
 
 
 def handle(options: Mapping[str, Any]) -> int:
@@ -72,16 +68,16 @@ def handle(options: Mapping[str, Any]) -> int:
         ):
             flushes = [flush_and_count(cache, wait_s=DRAIN_S) for cache in selected.values()]
             report_flushes(record, flushes)
-        _print_balances(selected, as_json=options["json"])
+        write_report(options, _balances(selected), _as_lines)
         return 0
     with stop_on_signal() as stop:
         _run_until(stop, selected)
-        return _flush_remaining(selected, as_json=options["json"])
+        return _flush_remaining(selected, options)
 
 
-def _flush_remaining(selected: Mapping[str, WriteBackCache], *, as_json: bool) -> int:
+def _flush_remaining(selected: Mapping[str, WriteBackCache], options: Mapping[str, Any]) -> int:
     done = [cache.flush(wait=DRAIN_S) for cache in selected.values()]
-    _print_balances(selected, as_json=as_json)
+    write_report(options, _balances(selected), _as_lines)
     return 0 if all(done) else 1
 
 
@@ -139,7 +135,7 @@ def _flush(alias: str, cache: WriteBackCache, stop: threading.Event) -> None:
         return  # the flusher's leases will expire
 
 
-def _print_balances(selected: Mapping[str, WriteBackCache], *, as_json: bool) -> None:
+def _balances(selected: Mapping[str, WriteBackCache]) -> dict[str, dict[str, Any]]:
     balances = {}
     for alias, cache in selected.items():
         try:
@@ -147,9 +143,10 @@ def _print_balances(selected: Mapping[str, WriteBackCache], *, as_json: bool) ->
         except (CoordinationError, DatabaseError) as error:
             balances[alias] = {"error": str(error)}
     connections.close_all()
-    if as_json:
-        sys.stdout.write(json.dumps(balances) + "\n")
-        return
+    return balances
+
+
+def _as_lines(balances: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
     for alias, counts in balances.items():
         summary = ", ".join(f"{name} {value}" for name, value in counts.items())
-        write_lines(f"{alias}: {summary}")
+        yield f"{alias}: {summary}"

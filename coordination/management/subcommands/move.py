@@ -1,7 +1,5 @@
 """Raise a store's fencing tokens so that locks can move to it, and print the new route."""
 
-import json
-import sys
 from argparse import ArgumentParser
 from collections.abc import Mapping
 from typing import Any
@@ -9,6 +7,7 @@ from typing import Any
 from coordination.locks import operations
 from coordination.locks.core.types import ResourceKind
 from coordination.management.command_origin import command_origin
+from coordination.management.output import add_json_argument, write_report
 
 INSTRUCTIONS = """\
 Store {store!r} now issues only fencing tokens greater than {floor}. That is above every token
@@ -41,7 +40,7 @@ def add_arguments(parser: ArgumentParser) -> None:
         "and DEFAULT).",
     )
     parser.add_argument("--reason", default="", help="Reason to record in the audit log.")
-    parser.add_argument("--json", action="store_true", help="Print one JSON document.")
+    add_json_argument(parser)
 
 
 def handle(options: Mapping[str, Any]) -> None:
@@ -61,6 +60,8 @@ def handle(options: Mapping[str, Any]) -> None:
         "floor": raised.floor,
         "sources": ", ".join(raised.sources),
     }
-    sys.stdout.write(
-        json.dumps(report) + "\n" if options["json"] else INSTRUCTIONS.format(**report)
-    )
+    write_report(options, report, _as_lines)
+
+
+def _as_lines(report: Mapping[str, Any]) -> list[str]:
+    return [line.format_map(report) for line in INSTRUCTIONS.splitlines()]

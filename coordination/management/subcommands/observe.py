@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import gc
 import logging
-import sys
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
@@ -22,6 +21,7 @@ from coordination.locks.observe import pipeline as locks
 from coordination.management.incident_threads import make_incident_threads
 from coordination.management.marked_stores import marked_stores
 from coordination.management.observer_standby import make_observer_thread, require_readable_format
+from coordination.management.output import add_json_argument, refuse_json, write_report
 from coordination.observing.committer import EventCommitter
 from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.event_log import EventLog
@@ -67,6 +67,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--once", action="store_true", help="process and audit the pending events, then exit"
     )
+    add_json_argument(parser, only_with="--rebuild")
 
 
 def handle(options: Mapping[str, Any]) -> None:
@@ -74,16 +75,22 @@ def handle(options: Mapping[str, Any]) -> None:
 
     With `--once` or `--rebuild`, do that work and return instead.
     """
+    if not options["rebuild"]:
+        refuse_json(options, only_with="--rebuild")
     database.require_postgresql(_using())
     if options["rebuild"] or options["once"]:
         require_readable_format(_using())
     if options["rebuild"]:
         applied = rebuild(EventLog(_using()), _projections())
-        sys.stdout.write(f"rebuilt the read models from {applied} events\n")
+        write_report(options, {"events": applied}, _rebuild_lines)
     elif options["once"]:
         _run_once()
     else:
         _run_until_stopped()
+
+
+def _rebuild_lines(report: Mapping[str, int]) -> list[str]:
+    return [f"rebuilt the read models from {report['events']} events"]
 
 
 def make_committer() -> EventCommitter:

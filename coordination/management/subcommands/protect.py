@@ -1,16 +1,17 @@
 """Apply a ZooKeeper store's ACL to the znodes that already exist."""
 
 from argparse import ArgumentParser
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from coordination import registry
-from coordination.management.output import write_lines
+from coordination.management.output import add_json_argument, write_report
 
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Add the command's options."""
     parser.add_argument("store", metavar="STORE", help="Alias of a ZooKeeper store.")
+    add_json_argument(parser)
 
 
 def handle(options: Mapping[str, Any]) -> None:
@@ -20,8 +21,18 @@ def handle(options: Mapping[str, Any]) -> None:
     from coordination.connections.zookeeper.existing_nodes import apply_acl
 
     change = apply_acl(store)
-    write_lines(f"Nodes that now have the ACL of store {store.alias!r}: {change.nodes}.")
-    if "world:anyone" in store.security.acl:
-        write_lines("The ACL includes world:anyone, so every client still has access.")
-    for path in change.skipped:
-        write_lines(f"{path} is unchanged, because it is shared with other applications.")
+    report = {
+        "store": store.alias,
+        "nodes": change.nodes,
+        "open_to_anyone": "world:anyone" in store.security.acl,
+        "skipped": list(change.skipped),
+    }
+    write_report(options, report, _as_lines)
+
+
+def _as_lines(report: Mapping[str, Any]) -> Iterator[str]:
+    yield f"Nodes that now have the ACL of store {report['store']!r}: {report['nodes']}."
+    if report["open_to_anyone"]:
+        yield "The ACL includes world:anyone, so every client still has access."
+    for path in report["skipped"]:
+        yield f"{path} is unchanged, because it is shared with other applications."

@@ -2,9 +2,10 @@
 
 import threading
 from argparse import ArgumentParser
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ from coordination.exceptions import CoordinationError
 from coordination.fencing import reencryption as fencing
 from coordination.locks.continuations import reencryption as continuations
 from coordination.management import shared_reencryption
-from coordination.management.output import write_lines
+from coordination.management.output import add_json_argument, write_progress, write_report
 from coordination.queues import history_reencryption
 from coordination.queues import reencryption as queues
 from coordination.runtime import clock
@@ -50,6 +51,13 @@ Not scanned: backups, log files, Celery's broker and result backend, open databa
 notifications of outcomes that wait in Redis, and stores that these settings do not name.
 Never encrypted: names, keys, counters, registers, lock metadata, operators' reasons, the audit log.
 """
+KEY_VERDICTS = {
+    "current": "encrypts new values and {count} stored values",
+    "missing": "is needed by {count} values, but is missing from KEYS",
+    "needed": "is still needed by {count} values",
+    "unknown": "may still be needed, because {doubt}",
+    "unused": "is no longer needed",
+}
 EXIT_VALUES_REMAIN, EXIT_INCOMPLETE = 1, 2
 PROGRESS_EVERY_S = 2.0
 
@@ -66,6 +74,7 @@ def add_arguments(parser: ArgumentParser) -> None:
         help="Save the progress in this file, and resume from it if it exists. A complete run "
         "deletes the file.",
     )
+    add_json_argument(parser)
 
 
 def handle(options: Mapping[str, Any]) -> int:
@@ -82,28 +91,33 @@ def handle(options: Mapping[str, Any]) -> int:
             returncode=EXIT_INCOMPLETE,
         )
     progress = ScanProgress(key_id=settings.current_key, dry_run=options["dry_run"])
+    announce = partial(write_progress, options)
     if checkpoint is not None:
-        _open_checkpoint(progress, checkpoint)
+        _open_checkpoint(progress, checkpoint, announce)
     with stop_on_signal() as stop:
-        run = ReencryptionRun(progress, checkpoint, stop)
+        run = ReencryptionRun(progress, checkpoint, stop, announce)
         run.scan_all()
-        if run.complete and progress.total().rewritten:
+        rewritten = progress.total().rewritten
+        if run.complete and rewritten:
             # A value can move behind the cursor, as a message does from the outbox to its queue.
-            write_lines(
-                f"Rewrote {progress.total().rewritten} values. Checking that none was missed."
-            )
+            announce(f"Rewrote {rewritten} values. Checking that none was missed.")
             progress.verifying, progress.locations = True, {}
             run.scan_all()
     if run.complete and checkpoint is not None:
         checkpoint.unlink(missing_ok=True)
-    return _report(run)
+    write_report(options, _report(run, rewritten), _as_lines)
+    if not run.complete:
+        return EXIT_INCOMPLETE
+    total = progress.total()
+    has_other_keys = total.by_key.keys() - {progress.key_id}
+    return EXIT_VALUES_REMAIN if _doubt(run, total) or has_other_keys else 0
 
 
-def _open_checkpoint(progress: ScanProgress, path: Path) -> None:
+def _open_checkpoint(progress: ScanProgress, path: Path, announce: Callable[[str], None]) -> None:
     try:
         if path.exists():
             progress.resume(path)
-            write_lines(f"Resuming from {path}.")
+            announce(f"Resuming from {path}.")
         progress.save(path)
     except OSError as error:
         raise CommandError(
@@ -122,6 +136,8 @@ class ReencryptionRun:
     progress: ScanProgress
     checkpoint: Path | None
     stop: threading.Event
+    announce: Callable[[str], None]
+    """Writes a line about the progress."""
     unreachable: list[str] = field(default_factory=list)
 
     @property
@@ -146,7 +162,8 @@ class ReencryptionRun:
             if self.checkpoint is not None:
                 self.progress.save(self.checkpoint)
             if totals.done or clock.monotonic() >= print_at:
-                write_lines(f"{location.name}: {_counts(totals)}{'' if totals.done else ' so far'}")
+                suffix = "" if totals.done else " so far"
+                self.announce(f"{location.name}: {_counts(totals)}{suffix}")
                 print_at = clock.monotonic() + PROGRESS_EVERY_S
 
     @contextmanager
@@ -155,7 +172,7 @@ class ReencryptionRun:
             yield
         except (CoordinationError, StatementError, django.db.Error, *UNREACHABLE) as error:
             self.unreachable.append(name)
-            write_lines(f"{name}: could not be scanned: {str(error).strip()}")
+            self.announce(f"{name}: could not be scanned: {str(error).strip()}")
 
 
 def _counts(totals: ScanTotals) -> str:
@@ -168,36 +185,61 @@ def _counts(totals: ScanTotals) -> str:
     return f"{totals.by_key.total()} values{details}"
 
 
-def _report(run: ReencryptionRun) -> int:
-    """Print whether each encryption key is still needed, and return the exit status."""
-    total, current = run.progress.total(), run.progress.key_id
+def _report(run: ReencryptionRun, rewritten: int) -> dict[str, Any]:
+    total = run.progress.total()
     configured, doubt = conf.current().encryption.keys, _doubt(run, total)
-    write_lines(NOT_COVERED)
-    for key_id in [*configured, *sorted(filter(None, total.by_key.keys() - configured.keys()))]:
-        count = total.by_key[key_id]
-        if key_id == current:
-            verdict = f"encrypts new values and {count} stored values"
-        elif key_id not in configured:
-            verdict = f"is needed by {count} values, but is missing from KEYS"
-        elif count:
-            verdict = f"is still needed by {count} values"
+    missing = sorted(filter(None, total.by_key.keys() - configured.keys()))
+    keys = []
+    for key_id in [*configured, *missing]:
+        if key_id == run.progress.key_id:
+            status = "current"
+        elif key_id in missing:
+            status = "missing"
+        elif total.by_key[key_id]:
+            status = "needed"
         else:
-            verdict = f"may still be needed, because {doubt}" if doubt else "is no longer needed"
-        write_lines(f"Key {key_id!r} {verdict}.")
-    if places := [name for name, each in run.progress.locations.items() if each.reasons]:
-        write_lines(
-            f"{total.reasons} reasons of aborts and retries, such as those passed to vote_no(), "
-            f"cannot be encrypted. They stay until they are pruned, in: {'; '.join(places)}."
+            status = "unknown" if doubt else "unused"
+        keys.append({"id": key_id, "status": status, "values": total.by_key[key_id]})
+    return {
+        "keys": keys,
+        "clear_text": total.by_key[None],
+        "rewritten": rewritten,
+        "incomplete": doubt or None,
+        "unreachable": run.unreachable,
+        "locations": [
+            {
+                "name": name,
+                "values": totals.by_key.total(),
+                "unreadable": totals.unreadable,
+                "uninspected": totals.uninspected,
+                "clear_reasons": totals.reasons,
+            }
+            for name, totals in run.progress.locations.items()
+        ],
+    }
+
+
+def _as_lines(report: Mapping[str, Any]) -> Iterator[str]:
+    """Say whether each encryption key is still needed."""
+    doubt = report["incomplete"]
+    yield from NOT_COVERED.split("\n")
+    for key in report["keys"]:
+        verdict = KEY_VERDICTS[key["status"]].format(count=key["values"], doubt=doubt)
+        yield f"Key {key['id']!r} {verdict}."
+    locations = report["locations"]
+    reasons = {each["name"]: each["clear_reasons"] for each in locations if each["clear_reasons"]}
+    if reasons:
+        yield (
+            f"{sum(reasons.values())} reasons of aborts and retries, such as those passed to "
+            "vote_no(), cannot be encrypted. They stay until they are pruned, in: "
+            f"{'; '.join(reasons)}."
         )
-    if total.by_key[None] or not (places or doubt):
-        write_lines(f"{total.by_key[None]} values are in clear text.")
+    if report["clear_text"] or not (reasons or doubt):
+        yield f"{report['clear_text']} values are in clear text."
     else:
-        write_lines(f"No {'other ' if places else ''}clear text was found.")
+        yield f"No {'other ' if reasons else ''}clear text was found."
     if doubt:
-        write_lines(f"The result is incomplete, because {doubt}.")
-    if not run.complete:
-        return EXIT_INCOMPLETE
-    return EXIT_VALUES_REMAIN if doubt or total.by_key.keys() - {current} else 0
+        yield f"The result is incomplete, because {doubt}."
 
 
 def _doubt(run: ReencryptionRun, total: ScanTotals) -> str:

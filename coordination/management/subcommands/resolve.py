@@ -1,7 +1,5 @@
 """List the in-doubt branches, or commit, abort, retry or explain a transaction."""
 
-import json
-import sys
 from argparse import ArgumentParser
 from collections.abc import Mapping
 from dataclasses import asdict
@@ -17,7 +15,7 @@ from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.connecting import one_line
 from coordination.exceptions import InvalidArgument
 from coordination.management.command_origin import command_origin
-from coordination.management.output import write_lines
+from coordination.management.output import add_json_argument, write_report
 from coordination.transactions import operations
 from coordination.transactions.core import branch_names
 from coordination.transactions.core.types import Outcome
@@ -88,17 +86,14 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--reason", default="", help="Reason to record in the history (at least ten characters)."
     )
-    parser.add_argument("--json", action="store_true", help="Print one JSON document.")
+    add_json_argument(parser)
 
 
 def handle(options: Mapping[str, Any]) -> None:
     """Run the requested action and print its result. Raises CommandError or CoordinationError."""
     with command_origin(), translation.override(None):
         result = _run_action(options)
-    if options["json"]:
-        sys.stdout.write(json.dumps(result, indent=2) + "\n")
-    else:
-        write_lines(*_as_lines(result))
+    write_report(options, result, _as_lines)
     if "incomplete" in result and not result["in_doubt"]:  # that must not pass as an all-clear
         raise CommandError(f"The list is incomplete: {result['incomplete']}", returncode=2)
 

@@ -16,6 +16,7 @@ from django.core.management.base import CommandError
 from coordination import conf
 from coordination.checks.prepared_transactions import startup_warnings
 from coordination.kernel.suggestions import unknown_message
+from coordination.management.output import add_json_argument, refuse_json, write_report
 from coordination.management.subcommands import load_subcommand
 from coordination.management.subcommands.consume import parse_concurrency, parse_seconds
 from coordination.management.subcommands.worker import TASK_MODULE, parse_names
@@ -109,6 +110,7 @@ def add_arguments(parser: ArgumentParser) -> None:
         action="store_true",
         help="Print which process roles would run and why the others would not, then exit.",
     )
+    add_json_argument(parser, only_with="--dry-run")
 
 
 def parse_roles(text: str) -> list[Role]:
@@ -146,8 +148,9 @@ def handle(options: Mapping[str, Any]) -> int:
     """
     plan = _plan(options)
     if options["dry_run"]:
-        sys.stdout.write("".join(f"{line}\n" for line in plan.describe()))
+        write_report(options, plan, RunPlan.describe, _plan_json)
         return 0
+    refuse_json(options, only_with="--dry-run")
     names = [each.name for each in plan.processes]
     with closing(LogRelay(names, prefix=not options["no_prefix"])) as logs, ExitStack() as stack:
         for line in plan.summarize():
@@ -171,6 +174,22 @@ def handle(options: Mapping[str, Any]) -> int:
         on_poll = _hold_back_workers(plan, children, logs, stack)
         supervisor = ProcessSupervisor(children, environment, logs, on_poll)
         return 0 if supervisor.run(drain_s=options["drain_timeout"]) else 1
+
+
+def _plan_json(plan: RunPlan) -> dict[str, Any]:
+    return {
+        "processes": [
+            {
+                "name": each.name,
+                "role": each.role,
+                "purpose": f"{roles.PURPOSES[each.role]}{each.detail}",
+                "on_demand": each.waiting is not None,
+            }
+            for each in plan.processes
+        ],
+        "skipped": [{"name": name, "reason": reason} for name, reason in plan.skipped.items()],
+        "notes": list(plan.notes),
+    }
 
 
 def _hold_back_workers(

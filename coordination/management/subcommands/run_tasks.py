@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from argparse import ArgumentParser
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 
+from coordination.management.output import write_progress
 from coordination.management.subcommands.consume import (
     add_consumer_arguments,
     parse_seconds,
@@ -65,10 +65,10 @@ def handle(options: Mapping[str, Any]) -> None:
         require_children(chosen, queue=name, fix="Leave out --pool threads")
     for chosen in dict.fromkeys(queues.values()):
         alike = ", ".join(name for name in names if queues[name] == chosen)
-        sys.stdout.write(
-            f"running tasks from {alike} on {backend.store!r}, {chosen.describe()} per queue\n"
+        write_progress(
+            options,
+            f"running tasks from {alike} on {backend.store!r}, {chosen.describe()} per queue",
         )
-    sys.stdout.flush()
     run_worker(backend, queues, interrupt_after_s=options["interrupt_after"])
 
 

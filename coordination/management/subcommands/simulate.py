@@ -4,19 +4,27 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
-import json
-import sys
 import time
 from collections.abc import Mapping
 from typing import Any
 
+from coordination.management.output import add_json_argument, write_report
 from coordination.simulator.faults import KINDS
 from coordination.simulator.many_seeds import Campaign, run_campaign
 from coordination.simulator.protocols import ADAPTERS, adapter
-from coordination.simulator.run import ProtocolAdapter, SimulationRun, run
+from coordination.simulator.run import SimulationRun, run
 from coordination.simulator.shrinker import shrink
 
 EXIT_VIOLATION, EXIT_INCONCLUSIVE = 1, 2
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class _CampaignReport:
+    campaign: Campaign
+    rate: float
+    """Schedules per second."""
+    smallest: SimulationRun | None
+    """With `--shrink`, the first violation with the fewest faults that reproduce it."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -51,7 +59,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="Stop at the first violation and print it with the fewest faults that reproduce it.",
     )
-    parser.add_argument("--json", action="store_true", help="Print one JSON document.")
+    add_json_argument(parser)
 
 
 def handle(options: Mapping[str, Any]) -> int:
@@ -63,7 +71,9 @@ def handle(options: Mapping[str, Any]) -> int:
     kinds = tuple([KINDS[name] for name in options["only"]]) if options["only"] else None
     protocol = adapter(options["protocol"], kinds=kinds)
     if options["trace"]:
-        return _print_run(run(protocol, options["seed"], tracing=True), as_json=options["json"])
+        result = run(protocol, options["seed"], tracing=True)
+        write_report(options, result, _run_lines, _run_json)
+        return EXIT_VIOLATION if result.broken else 0
     started = time.perf_counter()
     campaign = run_campaign(
         protocol,
@@ -72,7 +82,11 @@ def handle(options: Mapping[str, Any]) -> int:
         until_broken=options["shrink"],
     )
     rate = campaign.schedules / (time.perf_counter() - started)
-    _print_campaign(protocol, campaign, rate=rate, options=options)
+    smallest = None
+    if options["shrink"] and campaign.violations:
+        smallest = shrink(protocol, campaign.violations[0])
+    report = _CampaignReport(campaign=campaign, rate=rate, smallest=smallest)
+    write_report(options, report, _campaign_lines, _campaign_json)
     if campaign.broken:
         return EXIT_VIOLATION
     return 0 if campaign.is_conclusive else EXIT_INCONCLUSIVE
@@ -87,38 +101,32 @@ def _parse_schedules(text: str) -> int:
     return number
 
 
-def _print_run(result: SimulationRun, *, as_json: bool) -> int:
-    sys.stdout.write(f"{json.dumps(_as_json(result), indent=2) if as_json else result}\n")
-    return EXIT_VIOLATION if result.broken else 0
+def _campaign_lines(report: _CampaignReport) -> list[str]:
+    lines = [*str(report.campaign).split("\n"), f"  {report.rate:,.0f} schedules/s"]
+    return lines if report.smallest is None else lines + _run_lines(report.smallest)
 
 
-def _print_campaign(
-    protocol: ProtocolAdapter, campaign: Campaign, *, rate: float, options: Mapping[str, Any]
-) -> None:
-    smallest = None
-    if options["shrink"] and campaign.violations:
-        smallest = shrink(protocol, campaign.violations[0])
-    if not options["json"]:
-        sys.stdout.write(f"{campaign}\n  {rate:,.0f} schedules/s\n")
-        if smallest is not None:
-            sys.stdout.write(f"{smallest}\n")
-        return
-    report = {
+def _campaign_json(report: _CampaignReport) -> dict[str, Any]:
+    campaign, smallest = report.campaign, report.smallest
+    return {
         "protocol": campaign.protocol,
         "seed": campaign.seed,
         "schedules": campaign.schedules,
-        "schedules_per_s": round(rate),
+        "schedules_per_s": round(report.rate),
         "events": campaign.events,
         "violations": campaign.broken,
         "faults": {kind.value: count for kind, count in sorted(campaign.fault_counts.items())},
         "never_occurred": [kind.value for kind in campaign.missing],
         "broken": [{"seed": each.seed, "promise": each.broken} for each in campaign.violations],
-        "counterexample": None if smallest is None else _as_json(smallest),
+        "counterexample": None if smallest is None else _run_json(smallest),
     }
-    sys.stdout.write(json.dumps(report, indent=2) + "\n")
 
 
-def _as_json(result: SimulationRun) -> dict[str, Any]:
+def _run_lines(result: SimulationRun) -> list[str]:
+    return str(result).split("\n")
+
+
+def _run_json(result: SimulationRun) -> dict[str, Any]:
     return {
         "protocol": result.protocol,
         "seed": result.seed,

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import argparse
-import json
 import re
-import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -20,7 +18,7 @@ from coordination.counters.core.events import counter_key, parse_counter_key
 from coordination.counters.observe.replay import replay as replay_counters
 from coordination.locks.observe.replay import replay_lock_history as replay_locks
 from coordination.management.observer_standby import require_readable_format
-from coordination.management.output import write_lines
+from coordination.management.output import add_json_argument, write_report
 from coordination.observing.dropped_events import recently_dropped
 from coordination.observing.guarantee_checks.replay import ReplayResult
 from coordination.observing.losses.reports import VERDICTS
@@ -55,7 +53,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--gid", action="append", help="check only this transaction; may be repeated"
     )
     which.add_argument("--all", action="store_true", help="check everything (the default)")
-    parser.add_argument("--json", action="store_true", help="print one JSON object")
+    add_json_argument(parser)
 
 
 def handle(options: Mapping[str, Any]) -> int:
@@ -107,10 +105,7 @@ def handle(options: Mapping[str, Any]) -> int:
         unproven |= bool(report["dropped_events"])
     if acknowledged:
         report["acknowledged"] = acknowledged
-    if options["json"]:
-        sys.stdout.write(json.dumps(report, indent=2) + "\n")
-    else:
-        write_lines(*_as_lines(report))
+    write_report(options, report, _as_lines)
     if violated:
         return VIOLATED
     return UNPROVEN if unproven else 0

@@ -72,9 +72,9 @@ def test_each_unfollowed_route_is_named_with_its_tasks():
         "Messages to the exchange 'topics' with the key 'news.sport' (shop.scores)": several,
         "Messages with a countdown for the queue 'bulk'": several,
     }
-    text = report.as_text(report.DoctorFindings([probe], [], None))
+    text = "\n".join(report.as_lines(report.DoctorFindings([probe], [], None)))
     assert text.startswith("note  celery routes")
-    assert text.endswith("nor shown as lost.\nNo problems found.\n")
+    assert text.endswith("nor shown as lost.\nNo problems found.")
 
 
 def test_followed_routes_get_no_note_unless_the_protocol_is_1():

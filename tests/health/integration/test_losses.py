@@ -1,5 +1,6 @@
 """A loss is a health problem until an operator acknowledges exactly what they saw."""
 
+import json
 from datetime import UTC, datetime
 
 import pytest
@@ -110,6 +111,20 @@ def test_command_lists_and_acknowledges(capsys):
 
     entry = AuditEntry.objects.latest("number")
     assert (entry.action, entry.name, entry.status) == ("acknowledge_loss", "redis", "done")
+
+
+def test_command_lists_and_acknowledges_as_json(capsys):
+    lose(5)
+    with pytest.raises(SystemExit):
+        call_command("concord", "losses", "--json")
+    (loss,) = json.loads(capsys.readouterr().out)["losses"]
+    assert (loss["store"], loss["cause"]) == ("redis", "data_lost")
+
+    acknowledge = ("--acknowledge", loss["store"], loss["id"], "--reason", REASON)
+    call_command("concord", "losses", *acknowledge, "--json")
+
+    report = json.loads(capsys.readouterr().out)
+    assert (report["losses"], report["acknowledged"]) == ([], {"store": "redis", "id": loss["id"]})
 
 
 @pytest.mark.slow

@@ -1,5 +1,6 @@
 """A ZooKeeper store logs in, keeps its nodes private, and verifies the server over TLS."""
 
+import json
 import logging
 import re
 import secrets
@@ -315,6 +316,9 @@ def test_protect_leaves_shared_ancestors_and_other_applications_alone(
     output = capsys.readouterr().out
     assert "'zookeeper': 2." in output
     assert f"{root} is unchanged" in output
+    call_command("concord", "protect", "zookeeper", "--json")
+    report = json.loads(capsys.readouterr().out)
+    assert report == {"store": "zookeeper", "nodes": 2, "open_to_anyone": False, "skipped": [root]}
     assert other.get_acls(root)[0] == other.get_acls(f"{root}/billing")[0] == OPEN_ACL_UNSAFE
     with pytest.raises(NoAuthError):
         other.get(f"{root}/concord/counters")

@@ -7,7 +7,7 @@ from coordination.alerts.content import Alert, email_body, webhook_payload
 from coordination.health.causes import Cause
 from coordination.health.types import HealthStatus, Problem
 from coordination.kernel.text_sanitizer import printable
-from coordination.management.output import write_table
+from coordination.management.output import table_lines, write_report
 
 NAME = "mail\nforged\x1b[2J\x9b\N{RIGHT-TO-LEFT OVERRIDE}\N{LINE SEPARATOR}"
 ESCAPED = r"mail\nforged\x1b[2J\x9b\u202e\u2028"
@@ -19,7 +19,7 @@ def test_only_control_characters_are_escaped():
 
 
 def test_table_aligns_the_escaped_names(capsys):
-    write_table([("queue", "count"), (NAME, "1")])
+    write_report({"json": False}, [("queue", "count"), (NAME, "1")], table_lines)
 
     assert capsys.readouterr().out == f"{'queue':{len(ESCAPED)}}  count\n{ESCAPED}  1\n"
 

@@ -10,7 +10,7 @@ from argparse import ArgumentParser
 import pytest
 from django.core.management import CommandError, call_command
 
-from coordination.management import output
+from coordination.management import output, pending_migrations
 from coordination.management.subcommands import load_subcommand, simulate, subcommand_names
 
 WITHOUT_A_REPORT = {"consume", "perform", "run-tasks", "sweep", "worker"}
@@ -38,7 +38,8 @@ def test_no_subcommand_writes_to_stdout_itself(name):
 
 
 @pytest.mark.parametrize(("name", "needed"), [("run", "--dry-run"), ("observe", "--rebuild")])
-def test_json_is_refused_where_no_report_would_come(name, needed):
+def test_json_is_refused_where_no_report_would_come(name, needed, monkeypatch):
+    monkeypatch.setattr(pending_migrations, "WAIT_S", {})
     with pytest.raises(CommandError, match=needed):
         call_command("concord", name, "--json")
 

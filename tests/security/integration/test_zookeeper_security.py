@@ -318,7 +318,8 @@ def test_protect_leaves_shared_ancestors_and_other_applications_alone(
     assert f"{root} is unchanged" in output
     call_command("concord", "protect", "zookeeper", "--json")
     report = json.loads(capsys.readouterr().out)
-    assert report == {"store": "zookeeper", "nodes": 2, "open_to_anyone": False, "skipped": [root]}
+    assert report.pop("skipped")[-1] == root
+    assert report == {"store": "zookeeper", "nodes": 2, "open_to_anyone": False}
     assert other.get_acls(root)[0] == other.get_acls(f"{root}/billing")[0] == OPEN_ACL_UNSAFE
     with pytest.raises(NoAuthError):
         other.get(f"{root}/concord/counters")

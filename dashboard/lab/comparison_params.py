@@ -56,7 +56,9 @@ class ProtocolComparison:
 
     `drawn` replaces the default scenario with a random one, generated from the seed as in
     `manage.py concord simulate --seed`. In a URL, `world=drawn` sets `drawn` and keeps manually
-    chosen faults. `world=seed` or `fault=seed` sets `drawn` and discards those faults.
+    chosen faults. `world=seed` or `fault=seed` sets `drawn` and discards those faults. The page's
+    form also sends each side's `setup_key`. That side then keeps its faults exactly if its setup is
+    unchanged.
 
     `shared_fault` is injected into both protocols, and works only with the default scenario.
     `internals` gives each process its own row in the timeline.
@@ -82,6 +84,10 @@ class ProtocolComparison:
         params.append(("seed", str(self.seed)))
         params += [("world", "drawn")] * self.drawn + [("view", "internals")] * self.internals
         return urlencode(params)
+
+    def setup_key(self, protocol: str) -> str:
+        """Identify the processes and steps of one side, to which that side's own faults refer."""
+        return f"{protocol}:{self.seed}" if self.drawn else protocol
 
     def world(self, side: ComparisonSide) -> ProtocolAdapter:
         """Return the simulation setup for one of the two compared protocols.
@@ -150,9 +156,13 @@ def parse_comparison(
             errors.append(message.format(value=protocol[:40], valid=", ".join(ADAPTERS)))
             protocol = comparison.sides[index].protocol
         side = ComparisonSide(protocol=protocol)
-        texts = [] if draws_faults else getlist(f"{name}-fault")
-        if drawn and not texts:
-            side = ComparisonSide(protocol=protocol, faults=None)
+        texts = getlist(f"{name}-fault")
+        if (chosen_for := params.get(f"{name}-setup")) is not None:
+            has_own_faults = chosen_for == comparison.setup_key(protocol)
+        else:
+            has_own_faults = bool(texts) and not draws_faults
+        if not has_own_faults:
+            side = ComparisonSide(protocol=protocol, faults=None if drawn else ())
         else:
             fault_space = fault_syntax.fault_space_for(comparison.world(side), comparison.seed)
             faults = _parse_faults([text for text in texts if text], fault_space, errors)

@@ -54,6 +54,7 @@ class SideSummary:
 
     name: str
     protocol: str
+    setup_key: str
     title: Text
     findings: RunSummary
     violation: str
@@ -137,6 +138,7 @@ def _side_summary(comparison: ProtocolComparison, index: int, side: SimulatedSid
     return SideSummary(
         name=SIDES[index],
         protocol=run.protocol,
+        setup_key=comparison.setup_key(run.protocol),
         title=PROTOCOLS[run.protocol],
         findings=summarize_run(run, side.baseline),
         violation=_violation_text(run),

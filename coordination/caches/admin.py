@@ -5,6 +5,7 @@ from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
 from coordination.admin_base.columns import AdminColumns
+from coordination.admin_base.durations import exact_duration
 from coordination.admin_base.model_admins import InterventionAdmin
 from coordination.caches.observe.records import CacheRecord
 
@@ -14,7 +15,7 @@ CACHE = AdminColumns(
         "name": _("name"),
         "policy": _("policy"),
         "address": _("Redis"),
-        "max_staleness_ms": _("staleness bound (ms)"),
+        "max_staleness_ms": _("staleness bound"),
         "hits": _("local hits"),
         "fetched": _("reads from Redis"),
         "absent": _("misses"),
@@ -27,7 +28,8 @@ CACHE = AdminColumns(
         "journal": _("write-back journal"),
         "found": _("violations found"),
         "disputed": _("violation"),
-    }
+    },
+    readers={"max_staleness_ms": lambda row: exact_duration(row.max_staleness_ms)},
 )
 
 

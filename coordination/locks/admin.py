@@ -11,7 +11,7 @@ from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
 from coordination.admin_base.columns import EMPTY, AdminColumns, display_value
-from coordination.admin_base.durations import duration
+from coordination.admin_base.durations import duration, span
 from coordination.admin_base.model_admins import (
     InterventionAdmin,
     ReadOnlyAdmin,
@@ -42,7 +42,7 @@ LOCK = AdminColumns(
         "waiters": _("waiters"),
         "last_end": _("end of the last grant"),
         "changed_at": _("changed at"),
-        "hold_ms_p95": _("hold time, p95 (ms)"),
+        "hold_ms_p95": _("hold time, p95"),
         "disputed": _("violation"),
         "gap": _("events lost"),
     },
@@ -55,6 +55,7 @@ LOCK = AdminColumns(
         },
         "last_end": _ENDS,
     },
+    readers={"hold_ms_p95": lambda row: None if row.hold_ms_p95 is None else span(row.hold_ms_p95)},
 )
 GRANT = AdminColumns(
     {

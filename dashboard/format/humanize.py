@@ -9,12 +9,8 @@ from __future__ import annotations
 from django.utils.translation import gettext as _
 
 from coordination.admin_base.durations import duration as duration  # noqa: PLC0414 - re-exported
+from coordination.admin_base.durations import span as span  # noqa: PLC0414 - re-exported
 from coordination.kernel.timestamps import nearest_datetime
-
-
-def span(ms: int) -> str:
-    """Format milliseconds as `40 ms` or `1.2 s`."""
-    return _("{milliseconds} ms").format(milliseconds=ms) if ms < 1000 else duration(ms)
 
 
 def micros(us: int) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from django.contrib import admin
@@ -9,16 +10,26 @@ from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.db import DEFAULT_DB_ALIAS
 from django.db.models import QuerySet
 from django.http import HttpRequest
+from django.utils.translation import gettext, ngettext_lazy
 from django.utils.translation import gettext_lazy as _
-from django.utils.translation import ngettext_lazy
 
 from coordination.admin_base.columns import AdminColumns
+from coordination.admin_base.durations import exact_duration
 from coordination.admin_base.model_admins import InterventionAdmin
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.admin import DatabaseFilter
 from coordination.django_tasks.schedule.declarations import periodic_tasks
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.queues.app_modules import load_declarations
+
+
+def _readable_timetable(row: ScheduleRow) -> str:
+    """Reword an interval. Sweepers compare the stored text, so that has one fixed form."""
+    interval = re.fullmatch(r"every (\d+) ms", row.timetable)
+    if interval is None:
+        return row.timetable
+    return gettext("every {interval}").format(interval=exact_duration(int(interval[1])))
+
 
 SCHEDULE = AdminColumns(
     {
@@ -30,6 +41,7 @@ SCHEDULE = AdminColumns(
         "error": _("error"),
     },
     readers={
+        "timetable": _readable_timetable,
         "last_run_us": lambda row: row.last_run_at,
         "next_run_us": lambda row: row.next_run_at,
     },
@@ -63,6 +75,9 @@ class ScheduleAdmin(InterventionAdmin):
             using = backends.usable[0].database if backends.usable else DEFAULT_DB_ALIAS
         names = [name for name, database in databases.items() if database == using]
         return ScheduleRow.objects.using(using).filter(pk__in=names)
+
+    def confirmation_row(self, row: Any) -> dict[str, Any]:
+        return {"timetable": _readable_timetable(row)}
 
     def get_object(self, request: HttpRequest, object_id: str, from_field: Any = None) -> Any:
         using = _databases_by_name().get(object_id)

@@ -5,6 +5,7 @@ import { clock, dateTime } from "../format.js";
 import { t } from "../i18n.js";
 import { now, serverNow } from "../live/clock.js";
 import { html } from "../ui.js";
+import { incidentBands } from "./incident_bands.js";
 import { zoomTo } from "./range.js";
 
 const MARKER_REACH_PX = 5;
@@ -60,11 +61,15 @@ function drawMarkers(plot, data, colours) {
   const { ctx, bbox } = plot;
   const x = (ms) => plot.valToPos(Math.min(Math.max(ms, data.from_ms), data.to_ms), "x", true);
   const pixel = devicePixelRatio;
+  // Whole pixels, so that neighbouring bands leave no seam.
+  const spans = data.incidents.filter((incident) => incidentEnd(incident) >= data.from_ms).map((incident) => {
+    const left = Math.round(x(incident.started_ms));
+    return { left, right: Math.round(Math.max(left + 2 * pixel, x(incidentEnd(incident)))), isDown: incident.status === "down" };
+  });
   ctx.save();
-  for (const incident of data.incidents) {
-    if (incidentEnd(incident) < data.from_ms) continue;
-    const left = x(incident.started_ms), width = Math.max(2 * pixel, x(incidentEnd(incident)) - left);
-    ctx.fillStyle = incident.status === "down" ? colours.bad : colours.wait;
+  for (const { left, right, isDown } of incidentBands(spans)) {
+    const width = right - left;
+    ctx.fillStyle = isDown ? colours.bad : colours.wait;
     ctx.globalAlpha = 0.13;
     ctx.fillRect(left, bbox.top, width, bbox.height);
     ctx.globalAlpha = 1;

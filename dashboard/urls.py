@@ -6,6 +6,7 @@ from django.urls import URLPattern, path
 from django.views.generic import RedirectView
 
 from coordination.admin_base.outage_page import with_outage_page
+from coordination.admin_base.page_routes import as_page_route
 
 from .caches import urls as cache_urls
 from .celery_tasks import urls as celery_task_urls
@@ -28,7 +29,7 @@ from .verdicts import views as verdict_views
 from .wait_graph import views as wait_graph_views
 from .web import assets, favicon, languages, request_log
 from .web.login import DashboardLoginView, DashboardLogoutView
-from .web.login_redirects import with_login_url
+from .web.login_redirects import with_login_url, with_way_back
 from .web.rendering import render_outage
 from .web.requirements import with_requirements_page
 from .workers import beats
@@ -81,7 +82,9 @@ urlpatterns = [
     path("concord-assets/<slug:digest>/<path:name>", assets.asset, name="asset"),
     path("favicon.ico", favicon.favicon, name="favicon"),
     *(
-        with_login_url(with_requirements_page(_with_outage_page(route)))
+        with_login_url(
+            with_requirements_page(as_page_route(with_way_back(_with_outage_page(route))))
+        )
         for route in _DATABASE_ROUTES
     ),
 ]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from functools import partial
 from importlib import import_module
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final
@@ -18,7 +17,6 @@ from django.contrib.admin.utils import quote, unquote
 from django.core.exceptions import PermissionDenied
 from django.db.models import Q, QuerySet
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
-from django.template.loader import render_to_string
 from django.template.response import TemplateResponse
 from django.urls import URLPattern, reverse
 from django.utils import translation
@@ -103,11 +101,10 @@ class ReadOnlyAdmin(RevealMixin, ModelAdmin):
         js = ("coordination/admin.js",)
 
     def get_urls(self) -> list[URLPattern]:
-        """Return the page's routes, which answer with status 503 while the database is down."""
-        from coordination.admin_base.outage_page import with_outage_page  # not needed at start-up
+        """Return the page's routes, which recover from an outage and from an ended session."""
+        from coordination.admin_base.admin_routes import as_admin_route  # not needed at start-up
 
-        render = partial(render_to_string, "admin/coordination/outage.html")
-        return [with_outage_page(route, render) for route in super().get_urls()]
+        return [as_admin_route(route, self) for route in super().get_urls()]
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> Any:
         from coordination.admin_base.change_list import WindowedChangeList  # not needed at start-up

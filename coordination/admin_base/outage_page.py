@@ -19,6 +19,12 @@ from django.utils.log import log_response
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
+from coordination.admin_base.interrupted_actions import (
+    NOTICES,
+    ActionInterruption,
+    form_page,
+    leave_notice,
+)
 from coordination.connections.database_errors import ErrorKind, classify, is_refusal
 from coordination.connections.django_db.deadlines import custom_deadline, statement_deadlines
 from coordination.connections.django_db.errors import UNREACHABLE
@@ -61,7 +67,7 @@ def with_outage_page(
     @wraps(route.callback)
     def view(request: HttpRequest, /, *args: Any, **kwargs: Any) -> Any:
         if (failure := _ping(partial(load_user, request))) is not None:
-            return _unavailable(request, render, _title_of(failure), failure)
+            return _unavailable(request, render, _title_of(failure), failure, has_started=False)
         try:
             # A web server waits for its requests before it stops, so no query may wait for ever.
             with statement_deadlines():
@@ -72,7 +78,7 @@ def with_outage_page(
         except Exception as error:
             if (title := _diagnose(error)) is None:
                 raise
-            return _unavailable(request, render, title, error)
+            return _unavailable(request, render, title, error, has_started=True)
 
     # `view` applies ATOMIC_REQUESTS itself, because Django would connect before calling it.
     for alias in connections:
@@ -141,16 +147,36 @@ def _gets_a_reply(connection: Any, use: Callable[[], object]) -> bool:
     return False
 
 
+def _outage_page(
+    request: HttpRequest, render: RenderPage, title: Text, *, has_started: bool
+) -> HttpResponse:
+    """Render the page, which later opens the requested page or that of a posted form."""
+    is_post = request.method == "POST"
+    page = form_page(request) if is_post else None
+    interruption = (
+        ActionInterruption.OUTAGE_DURING if has_started else ActionInterruption.OUTAGE_BEFORE
+    )
+    context = {
+        "title": title,
+        "explanation": _TIMEOUT_EXPLANATION if title is _TIMED_OUT else _EXPLANATION,
+        "notice": NOTICES[interruption] if is_post else "",
+        "form_page": page or "",
+        "can_reload": not is_post or page is not None,
+    }
+    response = HttpResponse(render(context))
+    if page is not None:
+        leave_notice(request, response, page, interruption)
+    return response
+
+
 def _unavailable(
-    request: HttpRequest, render: RenderPage, title: Text, error: Exception
+    request: HttpRequest, render: RenderPage, title: Text, error: Exception, *, has_started: bool
 ) -> HttpResponse:
     response: HttpResponse
     if request.path.endswith(".json"):
         response = JsonResponse({"error": title})
     else:
-        explanation = _TIMEOUT_EXPLANATION if title is _TIMED_OUT else _EXPLANATION
-        context = {"title": title, "explanation": explanation}
-        response = HttpResponse(render(context | {"can_reload": request.method == "GET"}))
+        response = _outage_page(request, render, title, has_started=has_started)
     response.status_code, response["Retry-After"] = HTTPStatus.SERVICE_UNAVAILABLE, RETRY_AFTER_S
     add_never_cache_headers(response)
     # Django would log an error, which e-mails the admins for every poll of every open tab.

@@ -23,6 +23,8 @@ from django.urls import NoReverseMatch
 from django.views.decorators.gzip import gzip_page
 from django.views.decorators.http import require_safe
 
+import coordination
+
 from ..database import without_atomic_requests
 from ..package import reverse_page, shipped_folder
 
@@ -33,6 +35,9 @@ CONTENT_TYPES: Final = {
     ".svg": "image/svg+xml",
     ".woff2": "font/woff2",
 }
+ADMIN_FILES: Final = ("coordination/retry.js",)
+"""The files of Concord's admin pages that the dashboard uses too."""
+_ADMIN_FOLDER: Final = Path(coordination.__file__).with_name("static")
 _FOREVER: Final = "public, max-age=31536000, immutable"
 
 
@@ -53,7 +58,8 @@ def bundle() -> AssetBundle:
     """
     root = shipped_folder("static")
     paths = sorted(path for path in root.rglob("*") if path.suffix in CONTENT_TYPES)
-    files = {name: _read(name) for name in (path.relative_to(root).as_posix() for path in paths)}
+    names = [path.relative_to(root).as_posix() for path in paths]
+    files = {name: _read(name) for name in (*names, *ADMIN_FILES)}
     digest = hashlib.sha256()
     for name, content in files.items():
         digest.update(f"{name} {len(content)} ".encode() + content)
@@ -63,7 +69,8 @@ def bundle() -> AssetBundle:
 def _read(name: str) -> bytes:
     """Read a static file, preferring the project's override to the file that Concord ships."""
     override = finders.find(name) if apps.is_installed("django.contrib.staticfiles") else None
-    return Path(override or shipped_folder("static") / name).read_bytes()
+    root = _ADMIN_FOLDER if name in ADMIN_FILES else shipped_folder("static")
+    return Path(override or root / name).read_bytes()
 
 
 def asset_url(name: str) -> str:

@@ -7,7 +7,7 @@ from urllib.parse import urljoin
 
 from django.conf import settings
 
-from .assets import asset_url, bundle
+from .assets import ADMIN_FILES, asset_url, bundle
 
 VENDORED: Final = {
     "preact": "vendor/preact-11.2.0/preact.mjs",
@@ -26,6 +26,6 @@ def build_import_map() -> dict[str, dict[str, str]]:
     URL, for overridden templates that load a page's script with `{% static %}`.
     """
     scripts = [name for name in bundle().files if name.endswith(".js") and settings.STATIC_URL]
-    modules = [name for name in scripts if name not in VENDORED.values()]
+    modules = [name for name in scripts if name not in (*VENDORED.values(), *ADMIN_FILES)]
     ours = {urljoin(settings.STATIC_URL, name): asset_url(name) for name in modules}
     return {"imports": ours | {name: asset_url(path) for name, path in VENDORED.items()}}

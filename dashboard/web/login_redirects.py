@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from functools import wraps
 from http import HTTPStatus
+from typing import Any
 from urllib.parse import urlsplit
 
 from django.http import HttpRequest, HttpResponse
 from django.urls import URLPattern
 from django.utils.functional import lazy
-from django.utils.http import url_has_allowed_host_and_scheme
 
+from coordination.admin_base.interrupted_actions import ActionInterruption, form_page, leave_notice
+from coordination.admin_base.page_routes import lead_back
 from coordination.admin_base.site_login import find_login_url
 
 from ..package import reverse_page, route_name
@@ -31,14 +34,31 @@ def redirect_to_login(request: HttpRequest, next_url: str) -> HttpResponse:
     return views.redirect_to_login(next_url, login_url)
 
 
-def page_to_return_to(request: HttpRequest) -> str:
-    """Return the requested page, or the page that posted an action, whose URL rejects GET."""
+def ask_to_sign_in(request: HttpRequest) -> HttpResponse:
+    """Redirect to the login page. It returns to the requested page, or to that of a posted form."""
     if request.method in {"GET", "HEAD"}:
-        return request.get_full_path()
-    referrer = request.headers.get("Referer", "")
-    if url_has_allowed_host_and_scheme(referrer, request.get_host(), request.is_secure()):
-        return referrer
-    return reverse_page("overview")
+        return redirect_to_login(request, request.get_full_path())
+    page = form_page(request) or reverse_page("overview")
+    response = redirect_to_login(request, page)
+    leave_notice(request, response, page, ActionInterruption.SIGN_IN)
+    return response
+
+
+def with_way_back(route: URLPattern) -> URLPattern:
+    """Return a copy of the route that gives a browser a page instead of an empty 405 response.
+
+    A login page may send the browser to the address of an action, which accepts only POST.
+    """
+
+    @wraps(route.callback)
+    def view(request: HttpRequest, /, *args: Any, **kwargs: Any) -> Any:
+        response = route.callback(request, *args, **kwargs)
+        is_opened = request.method == "GET" and "text/html" in request.headers.get("Accept", "")
+        if is_opened and response.status_code == HTTPStatus.METHOD_NOT_ALLOWED:
+            return lead_back(request, reverse_page("overview"))
+        return response
+
+    return URLPattern(route.pattern, view, route.default_args, route.name)
 
 
 def with_login_url(route: URLPattern) -> URLPattern:

@@ -49,6 +49,7 @@ def render_page(
         crumbs: The (text, URL) pairs of the parent pages, outermost first.
         data: The initial data of the page's script. It must be JSON-serializable.
         context: More template variables. `simulated=True` marks a page that shows no real data.
+            `retries=True` makes a page that could not read its data load again once it can.
     """
     position = event_queries.feed_position()
     perms = allowed_actions(request.user)
@@ -70,6 +71,7 @@ def render_page(
         "freshness": freshness,
         "health": health,
         "simulated": simulated,
+        "retries": False,
         "data": data,
         "node": conf.current().node,
         "may_act": any(may(request.user, each) for each in Action if each != Action.VIEW_PAYLOAD),

@@ -15,12 +15,13 @@ from django.utils.translation import gettext_lazy as _
 from django.views.decorators.cache import never_cache
 
 from coordination.admin_base.access import missing_permission, refusal_cause
+from coordination.admin_base.interrupted_actions import deliver_notice
 from coordination.audit.actions import Action
 from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.connections.django_db import tenants
 from coordination.translatable import Text
 
-from .login_redirects import page_to_return_to, redirect_to_login
+from .login_redirects import ask_to_sign_in
 from .rendering import render_template
 
 VIEW_PERMISSION: Final = str(VIEW_DASHBOARD)
@@ -108,9 +109,9 @@ def sign_in_required[**Params](view: ViewFunction[Params]) -> ViewFunction[Param
         request: HttpRequest, /, *args: Params.args, **kwargs: Params.kwargs
     ) -> HttpResponseBase:
         if not request.user.is_authenticated:
-            return redirect_to_login(request, page_to_return_to(request))
+            return ask_to_sign_in(request)
         try:
-            return view(request, *args, **kwargs)
+            return deliver_notice(request) or view(request, *args, **kwargs)
         except PermissionDenied as error:
             # Render our own page, because Django's default 403 page does not name the missing
             # permission.

@@ -20,6 +20,7 @@ def render_timeout(request: HttpRequest, *, title: Text, current: str) -> HttpRe
         title=title,
         current=current,
         data={},
+        retries=True,
         script="concord/js/shell.js",
         seconds=f"{QUERY_S:g}",
     )

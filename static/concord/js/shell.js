@@ -121,6 +121,14 @@ document.addEventListener("click", (event) => {
   }
 });
 
+// If a sign-in or an outage interrupts an action, the server leads back to this page.
+document.addEventListener("submit", ({ target: form, defaultPrevented }) => {
+  if (defaultPrevented || form.getAttribute("method") !== "post") return;
+  const url = new URL(form.getAttribute("action") ?? "", location.href);
+  url.searchParams.set("_concord_page", location.pathname + location.search);
+  form.setAttribute("action", url);
+});
+
 // The letter after `g` → the key of a navigation entry.
 const GO = {
   o: "overview", i: "incidents", h: "history", k: "workers", l: "locks", c: "counters", q: "queues", a: "caches",

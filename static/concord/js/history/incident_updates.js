@@ -3,6 +3,7 @@
 import { effect } from "@preact/signals-core";
 import { duration, TIME_FORMATS } from "../format.js";
 import { now } from "../live/clock.js";
+import { fetchDocument } from "../live/fetched_page.js";
 import { subscribe } from "../live/socket.js";
 import { reportSource } from "../live/sources.js";
 import { Topic } from "../live/topic.js";
@@ -15,15 +16,9 @@ function showDurations() {
   for (const spot of document.querySelectorAll("[data-open-since]")) spot.textContent = duration(at - Number(spot.dataset.openSince));
 }
 
-async function fetchPage() {
-  const response = await fetch(location.href, { redirect: "error" });
-  if (response.status >= 500) throw new Error(response.statusText);
-  return new DOMParser().parseFromString(await response.text(), "text/html");
-}
-
 async function refresh() {
   const request = ++latestRequest;
-  const page = await fetchPage().catch(() => null);
+  const page = await fetchDocument().catch(() => null);
   if (request !== latestRequest) return;
   reportSource("incident", page === null ? "failing" : "current");
   if (page === null) {

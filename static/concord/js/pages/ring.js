@@ -1,6 +1,7 @@
 // The hash ring page. It polls the server, because the feed has no topic for membership.
 import "@preact/signals";
 import "../shell.js";
+import { fetchDocument } from "../live/fetched_page.js";
 import { reportSource } from "../live/sources.js";
 
 const EVERY_MS = 2_000;
@@ -20,9 +21,7 @@ function replaceSection(part) {
 }
 
 async function poll() {
-  const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS) });
-  if (!response.ok) throw new Error(response.statusText);
-  const parsed = new DOMParser().parseFromString(await response.text(), "text/html");
+  const parsed = await fetchDocument(url, TIMEOUT_MS);
   parsed.querySelectorAll("[data-now]").forEach(replaceSection);
   // If the store is unreachable, the response has only the error, and the old members stay.
   if (parsed.getElementById("members") === null) throw new Error();

@@ -1,7 +1,7 @@
 """The AppConfig of the `coordination` app."""
 
 import select
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib import import_module
 from threading import Event
 from typing import Any
@@ -123,6 +123,7 @@ def _connect_upcalls() -> None:
     # These import their modules on first use, because most processes never call them.
     upcalls.load_builtin_participants.connect(_load_builtin_participants)
     upcalls.ping_store.connect(_ping_store)
+    upcalls.findings_about.connect(_findings_about)
     upcalls.read_overdue_follow_ups.connect(_read_overdue_follow_ups)
     upcalls.read_schedules.connect(_read_schedules)
     upcalls.count_finished_tasks.connect(_count_finished_tasks)
@@ -166,6 +167,12 @@ def _ping_store(kind: str, alias: str) -> None:
 
     ping = store_pings.ping_cache if kind == "cache" else store_pings.ping_store
     ping(alias)
+
+
+def _findings_about(scopes: Mapping[str, str]) -> Sequence[Any]:
+    from coordination.health.api import findings_about
+
+    return findings_about(scopes)
 
 
 def _read_overdue_follow_ups() -> Iterable[object]:

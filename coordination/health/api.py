@@ -9,6 +9,7 @@ from coordination.connections.django_db.database import UNREACHABLE, StatementEr
 from coordination.health import queries
 from coordination.health.core.blockers import SessionBlocker
 from coordination.health.monitor import HealthMonitor
+from coordination.health.object_findings import ObjectFinding, object_findings
 from coordination.health.probes.background_probe import HUNG_S
 from coordination.health.server_checks import DEADLINE_MS
 from coordination.health.types import Health, ObserverProgress
@@ -59,6 +60,11 @@ def read_health(*, fresh: bool = False) -> Health:
     skips the cache and waits until every check has a result.
     """
     return _shared.get().read(fresh=fresh)
+
+
+def findings_about(scopes: Mapping[str, str]) -> list[ObjectFinding]:
+    """Return what health reports about the object with these keys, by `ScopeKind`."""
+    return [each for each in object_findings(read_health()) if each.is_about(scopes)]
 
 
 def unfinished_commits() -> Sequence[LiveCommit]:

@@ -13,6 +13,7 @@ from coordination.health.types import Cause, Health, HealthStatus, Problem, Prob
 _ONGOING_MS: Final = 10_000
 _OUTCOME_AFTERMATH_MS: Final = thresholds.OUTCOME_WINDOW_MS + thresholds.RECONNECT_MS
 """How long after an outage its aborted transactions can still raise the abort rate."""
+_OBSERVER_CAUSES: Final = (Cause.OBSERVER_MISSING, Cause.OBSERVER_LAGGING)
 _DETECTION_MS: Final = 30_000
 """How much sooner than its cause a symptom may show."""
 
@@ -59,6 +60,7 @@ def assess(facts: HealthFacts, recent: Sightings) -> Health:
         unknown=frozenset(unknown | {each.cause for each in unproven}),
         unsampled_queues=facts.coordinator.unsampled_queues if facts.coordinator else frozenset(),
         roles=process_problems.role_states(facts, found, unproven=unproven),
+        awaits_evidence=_awaits_evidence(facts, found, recent),
     )
 
 
@@ -157,6 +159,21 @@ def _interrupts_sampling(problem: Problem) -> bool:
         return True
     is_store = problem.cause in (Cause.STORE_UNREACHABLE, Cause.DATABASE_UNREACHABLE)
     return is_store and bool(problem.params["stops_work"] or problem.params["holds_heartbeats"])
+
+
+def _awaits_evidence(facts: HealthFacts, found: list[Problem], recent: Sightings) -> bool:
+    """Return whether finding no problem would prove nothing yet.
+
+    After an outage, the observer reports progress before it has read every store again.
+    """
+    is_observer_behind = any(each.cause in _OBSERVER_CAUSES for each in found)
+    is_reconnecting = any(
+        seen.problem.cause in SERVER_CAUSES
+        and seen.problem.params.get("is_coordinator")
+        and facts.now_ms - seen.at_ms < thresholds.RECONNECT_MS
+        for seen in recent.values()
+    )
+    return facts.is_coordinator_pending or is_observer_behind or is_reconnecting
 
 
 def _unknown_causes(facts: HealthFacts) -> set[Cause]:

@@ -173,7 +173,6 @@ CELERY_TASK_CAUSES: Final = frozenset(
         Cause.CELERY_TASKS_DISCARDED,
     }
 )
-WRITE_BACK_CAUSES: Final = frozenset({Cause.CACHE_UNFLUSHED, Cause.CACHE_DEAD_LETTERS})
 ABORT_CAUSES: Final = frozenset(
     {Cause.COMMITS_STOPPED, Cause.ABORTS_SPIKING, Cause.PARTICIPANT_FAILING}
 )

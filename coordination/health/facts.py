@@ -215,5 +215,7 @@ class HealthFacts:
     """The last report of each process that has shut down cleanly."""
     coordinator: CoordinatorFacts | None = None
     """The data from the coordinator's database. None if it is unreadable or not PostgreSQL."""
+    is_coordinator_pending: bool = False
+    """Whether the coordinator's database has neither answered lately, nor counts as down."""
     lacks_tables: bool = False
     """Whether the coordinator's database responds, but lacks the tables that are queried."""

@@ -212,6 +212,9 @@ def _to_facts(
         for server, history in (*trials.items(), *histories.items())
         if history.is_down
     }
+    pending = [
+        server for server, each in histories.items() if not each.is_down and server not in results
+    ]
     return HealthFacts(
         now_ms=now_ms,
         needs=needs,
@@ -223,11 +226,9 @@ def _to_facts(
             )
             for server, each in down.items()
         ],
-        unanswered=frozenset(
-            server.cause
-            for server, each in histories.items()
-            if not each.is_down and server not in results
-        ).union(*(each.causes for each in inspections if not each.has_run)),
+        unanswered=frozenset(server.cause for server in pending).union(
+            *(each.causes for each in inspections if not each.has_run)
+        ),
         inspected=inspected,
         commits=next((each.endings for each in findings if isinstance(each, RecentCommits)), ()),
         unrecorded_locks=[
@@ -240,5 +241,6 @@ def _to_facts(
         heartbeats=reports.heartbeats if reports and not reports.is_reconnecting else None,
         shutdowns=reports.shutdowns if reports else (),
         coordinator=next(iter(coordinator), None),
+        is_coordinator_pending=any(server.is_coordinator for server in pending),
         lacks_tables=coordinator == [None] and not is_denied,
     )

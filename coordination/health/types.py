@@ -118,6 +118,8 @@ class Health:
     """The keys of the queues that may have a problem, but whose statistics are too old to tell."""
     roles: Mapping[Role, bool | None] = field(default_factory=dict)
     """Whether each needed or running role has a process. None if there is no evidence."""
+    awaits_evidence: bool = False
+    """Whether a problem could be hidden, because the records are unread or have yet to catch up."""
 
     @property
     def failing_queues(self) -> frozenset[str]:

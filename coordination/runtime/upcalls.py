@@ -3,7 +3,7 @@
 Prefer an argument. These calls start in a thread or task that has no caller in a higher layer.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from threading import Event
 from typing import Any
 
@@ -35,6 +35,9 @@ load_builtin_participants: Upcall[[], None] = Upcall()
 
 ping_store: Upcall[[str, str], None] = Upcall()
 """Raises unless the "store" or "cache" with this alias accepts writes."""
+
+findings_about: Upcall[[Mapping[str, str]], Sequence[Any]] = Upcall()
+"""Returns each `ObjectFinding` of health about the object with these keys, by `ScopeKind`."""
 
 read_overdue_follow_ups: Upcall[[], Iterable[Any]] = Upcall()
 """Returns each `OverdueFollowUp` of Django's tasks."""

@@ -10,7 +10,9 @@ from django.views.decorators.http import require_safe
 
 from coordination.audit.actions import Action
 from coordination.caches import operations
+from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.operations import KeyLocations
+from coordination.caches.unwritten_keys import WriteProgress, write_progress
 from coordination.exceptions import CoordinationError
 
 from ..database import QueryTimeoutError
@@ -28,6 +30,7 @@ from ..web.timeouts import render_timeout
 from . import queries
 from .list_views import CacheListItem
 from .rows import CacheRow
+from .unwritten_rows import read_unwritten
 
 VIOLATION_LIMIT: Final = 3
 """Violations displayed on a cache's page. The verdict page lists all of them."""
@@ -60,6 +63,7 @@ def cache_detail(request: HttpRequest, alias: str) -> HttpResponse:
         violations=list_violations(STALENESS, gid=alias, limit=VIOLATION_LIMIT),
         key=key,
         **found,
+        unwritten=read_unwritten(alias) if row.journal else None,
         failures=recent_failures("cache", row.name, part),
         disabled_reason=disabled_reason(request, Action.INVALIDATE_CACHE),
         flush_disabled_reason=disabled_reason(request, Action.FLUSH_CACHE),
@@ -90,35 +94,47 @@ def _lookup_context(row: CacheRow, key: str) -> dict[str, Any]:
     """
     try:
         lookup = operations.find(row.key, key)
+        cache, progress = operations.get_cache(row.key), WriteProgress.NOT_PENDING
+        if isinstance(cache, WriteBackCache):
+            progress = write_progress(cache, cache.name_of(key))
     except CoordinationError as error:
         return {"error": str(error)}
     written_ms = None if lookup.stored is None else lookup.stored.version.at_us // 1_000
-    return {"lookup": lookup, "tiers": _tier_rows(lookup), "written_ms": written_ms}
+    return {
+        "lookup": lookup,
+        "tiers": _tier_rows(lookup, progress),
+        "written_ms": written_ms,
+        "progress": progress,
+    }
 
 
-def _tier_rows(lookup: KeyLocations) -> list[dict[str, Any]]:
+def _tier_rows(lookup: KeyLocations, progress: WriteProgress) -> list[dict[str, Any]]:
     """Return the table rows that show which version of a looked-up key each cache tier holds.
 
     The first row is for Redis, followed by one for the local copy in each process that responded.
     """
     stored, rows = lookup.stored, []
     newest = None if stored is None else stored.version.number
+    status = "absent" if stored is None else "newest"
+    if progress is not WriteProgress.NOT_PENDING:
+        status = progress.value
     rows.append(
         {
             "where": "Redis",
             "version": newest,
             "bound_us": 0,
-            "status": "absent" if stored is None else "newest",
+            "status": status,
         }
     )
     for copy in lookup.copies:
         version = copy["version"]
+        copy_status = status if version == newest else "older"
         rows.append(
             {
                 "where": copy["process"],
                 "version": version,
                 "bound_us": copy.get("bound_us"),
-                "status": "none" if version is None else "newest" if version == newest else "older",
+                "status": "absent" if version is None else copy_status,
             }
         )
     return rows

@@ -118,7 +118,15 @@ CACHE_STATES: Final[dict[str, tuple[Text, str, str, bool]]] = {
     "within": (_("Within bound"), "ok", "ok", True),
     "idle": (_("Idle"), "ended", "idle", True),
 }
+KEY_STATES: Final[dict[str, tuple[Text, str, str, bool]]] = {
+    "rejected": (_("Write rejected"), "bad", "bad", False),
+    "unflushed": (_("Not flushed yet"), "glass", "wait", False),
+    "newest": (_("Newest"), "ok", "ok", True),
+    "older": (_("Outdated"), "clock", "wait", False),
+    "absent": (_("Absent"), "ended", "idle", True),
+}
 WORKER_STATES: Final[dict[str, tuple[Text, str, str, bool]]] = {
+    "stopped": (_("Shut down"), "ended", "idle", False),
     "silent": (_("Silent"), "unknown", "unknown", False),
     "working": (_("Working"), "busy", "busy", False),
     "idle": (_("Idle"), "ended", "idle", True),
@@ -134,6 +142,7 @@ PROCESS_DESCRIPTIONS: Final[dict[str, Text]] = {
 }
 CELERY_QUEUE_STATES: Final[dict[str, tuple[Text, str, str, bool]]] = {
     "deserted": (_("No worker"), "bad", "bad", False),
+    "left": (_("No worker"), "warning", "wait", False),
     "unknown": (_("Unknown"), "unknown", "unknown", False),
     "taken": (_("Has workers"), "ok", "ok", True),
     "unused": (_("Unused"), "ended", "idle", True),

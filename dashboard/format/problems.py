@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any
 
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.health.causes import PROCESS_CAUSES
-from coordination.health.types import Cause, Health, PageLink, Problem
+from coordination.health.object_findings import ObjectFinding, object_findings
+from coordination.health.types import Health, HealthStatus, PageLink, Problem
 from coordination.translatable import Text
 
 from ..package import reverse_page
 from .labels import HEALTH_STATES
 from .links import object_url
-
-WORKER_CAUSES: Final = PROCESS_CAUSES | {Cause.PARTICIPANT_WORKER_MISSING}
 
 
 class ProblemLink(PageLink):
@@ -50,8 +48,16 @@ def with_symptoms(health: Health) -> Iterator[Problem]:
         yield from problem.symptoms
 
 
+def shown_status(health: Health) -> str:
+    """Return the key in `HEALTH_STATES`. Without evidence, the status is unknown and not ok."""
+    is_unproven = health.status is HealthStatus.OK and health.awaits_evidence
+    return "unknown" if is_unproven else health.status.value
+
+
 def headline(health: Health) -> Text:
     """Return a one-line health summary: the status, and the worst problem or else the notices."""
+    if shown_status(health) == "unknown":
+        return _("Waiting for new evidence")
     if not health.problems:
         count = len(health.notices)
         notices = ngettext_lazy("OK, with {count:,} notice", "OK, with {count:,} notices", count)
@@ -66,11 +72,32 @@ def health_json(health: Health) -> dict[str, Any]:
     The texts are lazy translations, so that each viewer can get them in their own language.
     """
     return {
-        "status": health.status.value,
+        "status": shown_status(health),
+        "awaits_evidence": health.awaits_evidence,
         "headline": headline(health),
         "processes_confirmed": all(health.roles.values()),
         "problems": [_problem_json(problem) for problem in health.problems],
         "notices": [_problem_json(problem) for problem in health.notices],
+        "findings": [finding_json(finding) for finding in object_findings(health)],
+    }
+
+
+def finding_json(finding: ObjectFinding) -> dict[str, Any]:
+    """Return a finding for `<object-health>`. On its object, a notice is a warning too."""
+    problem, link = finding.problem, finding.problem.link
+    _label, icon, hue = HEALTH_STATES["down" if problem.status is HealthStatus.DOWN else "degraded"]
+    return {
+        "id": f"{problem.cause} {problem.subject}",
+        "scopes": [list(scope) for scope in finding.scopes],
+        "label": finding.label,
+        "repeats_state": finding.repeats_state,
+        "icon": icon,
+        "hue": hue,
+        "title": problem.title,
+        "effect": problem.effect,
+        "fix": problem.fix,
+        "command": problem.command,
+        "link": None if link is None else link._asdict(),
     }
 
 

@@ -7,7 +7,8 @@ from typing import Any, Final
 from coordination.caches.observe.records import CacheRecord
 from coordination.counters.observe.records import CounterRecord
 from coordination.health.api import read_health
-from coordination.health.causes import QUEUE_CAUSES, WRITE_BACK_CAUSES, Cause
+from coordination.health.causes import Cause
+from coordination.health.object_findings import ALL_PROCESSES, ScopeKind, object_findings
 from coordination.health.rules.celery_problems import AWAITED_STATES
 from coordination.health.types import Health
 from coordination.locks.observe.records import LockRecord
@@ -18,7 +19,7 @@ from coordination.transactions.observe.records import TransactionRecord
 from ..database import aggregate_each, count_of, query_timeout
 from ..event_log.changes import until_changed
 from ..format.guarantee_descriptions import COUNTING, EXCLUSION
-from ..format.problems import WORKER_CAUSES, with_symptoms
+from ..format.problems import with_symptoms
 from ..limits import COUNT_MAX, VIOLATION_ROWS
 from ..transactions.queries import in_doubt_records
 from ..verdicts.queries import open_violations
@@ -40,15 +41,15 @@ def navigation_counts(as_of_ms: int) -> dict[str, int]:
         QueryTimeoutError: A query took too long.
     """
     health = read_health()
-    problems = {problem.key for problem in with_symptoms(health)}
-    queues = {subject for cause, subject in problems if cause in QUEUE_CAUSES}
-    caches = {subject for cause, subject in problems if cause in WRITE_BACK_CAUSES}
+    scopes = [scope for finding in object_findings(health) for scope in finding.scopes]
+    queues = {key for kind, key in scopes if kind is ScopeKind.QUEUE}
+    caches = {key for kind, key in scopes if kind is ScopeKind.CACHE}
     records = count_records(as_of_ms)
     return {key: records[key] for key in NAVIGATION_COUNT_KEYS if key in records} | {
         "queues": len(queues.union(records["disputed_queues"] or ())),
         "caches": len(caches.union(records["disputed_caches"] or ())),
         "deadlocks": len(wait_graph_queries.current_deadlocks()),
-        "workers": sum(cause in WORKER_CAUSES for cause, _ in problems),
+        "workers": scopes.count(ALL_PROCESSES),
         "total_workers": _count_processes(),
         "failed_tasks": _count_failed_tasks(health),
         "stranded_tasks": sum(

@@ -9,7 +9,7 @@ from django.views.decorators.http import require_safe
 from ..event_log import queries as event_queries
 from ..event_log.freshness import read_freshness
 from ..format.labels import HEALTH_STATES, VERDICTS
-from ..format.problems import headline, problem_link
+from ..format.problems import headline, problem_link, shown_status
 from ..limits import FEED_LINES
 from ..web.page import render_page
 from ..web.permissions import viewer_required
@@ -35,7 +35,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         freshness=freshness,
         health=health,
         headline=headline(health),
-        hue=HEALTH_STATES[health.status][2],
+        hue=HEALTH_STATES[shown_status(health)][2],
         problems=[
             *(
                 (each, *HEALTH_STATES[each.status][1:], problem_link(each))

@@ -21,6 +21,12 @@ def cache_state(name: str, extra: str = "") -> SafeString:
     return badge(*labels.CACHE_STATES[name], extra)
 
 
+@register.simple_tag
+def key_state(name: str) -> SafeString:
+    """Render the badge of a key's value in one tier of a cache."""
+    return badge(*labels.KEY_STATES[name])
+
+
 @register.filter
 def share(part: float | None) -> str:
     """Format a fraction as `98.2 %`, or as a dash if it is None."""

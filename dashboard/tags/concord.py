@@ -30,6 +30,7 @@ from ..queues.rows import QueueDisplayRow
 from ..web.assets import asset_url
 from ..web.import_map import build_import_map
 from ..web.languages import other_languages
+from . import object_health
 
 register = template.Library()
 
@@ -47,6 +48,7 @@ register.simple_tag(other_languages)
 register.simple_tag(links.object_url, name="object_of")
 register.simple_tag(links.message_url, name="message_of")
 register.simple_tag(links.queue_url, name="queue_of")
+register.tags.update(object_health.register.tags)
 register.tags.update(row_templates.register.tags)
 register.filters.update(row_templates.register.filters)
 

@@ -18,7 +18,7 @@ from coordination.exceptions import CoordinationError
 from coordination.health import thresholds
 from coordination.health.api import read_health, uses_celery_outbox
 from coordination.health.causes import ROLE_CAUSES, Cause
-from coordination.health.types import Health, Problem
+from coordination.health.types import Health
 from coordination.runtime.retry import RetryBackoff
 from coordination.supervisor.roles import QUEUE_SUFFIXES, queues_of
 from coordination.translatable import Text
@@ -27,7 +27,6 @@ from coordination.workers.types import ProcessStatus
 
 from ..celery_tasks.backlogs import CeleryBacklogs, read_waiting
 from ..database import QueryTimeoutError, records_alias
-from ..format.problems import WORKER_CAUSES, with_symptoms
 from ..limits import OUTAGE_S, WORKER_ROWS
 from .rows import (
     CeleryQueueRow,
@@ -35,6 +34,7 @@ from .rows import (
     WorkerRow,
     WorkersSummary,
     celery_queue_rows,
+    last_to_leave,
     summarize_workers,
     with_backlogs,
 )
@@ -94,7 +94,7 @@ def read_workers(now_ms: int) -> WorkersData:
     ordered = sorted(rows, key=lambda row: (row.name not in missing, not row.alive, row.name))
     return WorkersData(
         at_ms=now_ms,
-        lead=summarize_workers(rows, queues, error, _missing_process(health)),
+        lead=summarize_workers(rows, queues, error),
         queues=queues,
         rows=tuple(ordered[:WORKER_ROWS]),
         left=max(0, len(ordered) - WORKER_ROWS),
@@ -134,13 +134,6 @@ def _queues_with_missing_worker(health: Health, node: str) -> list[str]:
     return names
 
 
-def _missing_process(health: Health) -> Problem | None:
-    """Return the overview page's first problem or notice about a missing process."""
-    return next(
-        (problem for problem in with_symptoms(health) if problem.cause in WORKER_CAUSES), None
-    )
-
-
 def live_reports() -> list[ProcessStatus] | None:
     """Return the last report of each running process, or None if not all of them are known."""
     rows, error = _read_heartbeats(0)
@@ -171,4 +164,4 @@ def _read_heartbeats(now_ms: int) -> tuple[list[WorkerRow], Text]:
         _Outage.pause.begin()
         return [], _Outage.why
     rows = [WorkerRow.from_heartbeat(heartbeat, now_ms) for heartbeat in reports.heartbeats]
-    return rows, ""
+    return [*rows, *last_to_leave(reports.shutdowns, rows, now_ms)], ""

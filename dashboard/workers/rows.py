@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
-from typing import Any
+from typing import Any, Final
 
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
@@ -13,16 +14,20 @@ from django.utils.translation import ngettext_lazy
 
 from coordination.celery_outbox.core.backlogs import QueueBacklog
 from coordination.health import thresholds
-from coordination.health.types import HealthStatus, Problem
 from coordination.translatable import Text
 from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessStatus
 
 from ..format.humanize import number
 
+_OWN_QUEUE: Final = re.compile(r"bcast\..*|.*\.dq2")
+"""Celery's names for a queue that belongs to one worker, and is not meant to outlive it."""
+
 
 class WorkerState(StrEnum):
     """The state of a process according to its last heartbeat."""
 
+    STOPPED = "stopped"
+    """The process has shut down cleanly."""
     SILENT = "silent"
     WORKING = "working"
     IDLE = "idle"
@@ -33,6 +38,8 @@ class CeleryQueueState(StrEnum):
     """Whether a Celery queue has a worker."""
 
     DESERTED = "deserted"
+    LEFT = "left"
+    """Its workers have shut down cleanly, and nothing waits."""
     UNKNOWN = "unknown"
     TAKEN = "taken"
     UNUSED = "unused"
@@ -77,7 +84,7 @@ class WorkerRow:
     @property
     def alive(self) -> bool:
         """Whether the process has sent a heartbeat recently."""
-        return self.state is not WorkerState.SILENT
+        return self.state not in (WorkerState.SILENT, WorkerState.STOPPED)
 
     def to_json(self) -> dict[str, Any]:
         """Return this object as JSON-serializable data."""
@@ -92,6 +99,22 @@ class WorkerRow:
         report = asdict(self.report)
         del report["attempts"]
         return report | rest | {"up": self.up_since_ms, "jobs": jobs}
+
+
+def last_to_leave(
+    shutdowns: Iterable[LastHeartbeat], others: Iterable[WorkerRow], now_ms: int
+) -> list[WorkerRow]:
+    """Return the last worker to shut down of each Celery queue that none of `others` consumes."""
+    covered = {name for row in others for name in row.report.queues}
+    rows = []
+    for last in sorted(shutdowns, key=lambda last: last.ago_ms):
+        queues = tuple(name for name in last.report.queues if not _OWN_QUEUE.fullmatch(name))
+        if not covered.issuperset(queues):
+            covered.update(queues)
+            report = replace(last.report, queues=queues, busy=0, jobs=())
+            row = WorkerRow.from_heartbeat(replace(last, report=report), now_ms)
+            rows.append(replace(row, state=WorkerState.STOPPED))
+    return rows
 
 
 def _state(heartbeat: LastHeartbeat) -> WorkerState:
@@ -119,6 +142,8 @@ class CeleryQueueRow:
     """The workers of this queue that have stopped sending heartbeats."""
     left_ms: int | None = None
     """When the last heartbeat came from this queue's workers that have stopped sending them."""
+    stopped: tuple[str, ...] = ()
+    """The last of this queue's workers, if it has shut down cleanly."""
     is_worker_missing: bool = False
     """Whether the health assessment reports this queue's worker as missing."""
     lists_all_workers: bool = True
@@ -129,8 +154,9 @@ class CeleryQueueRow:
         """The state of the Celery queue: TAKEN if a live worker consumes it.
 
         Otherwise the queue is DESERTED if messages are waiting, if its workers have stopped sending
-        heartbeats, or if the health assessment reports its worker as missing. Any other queue is
-        UNUSED, or UNKNOWN if the broker did not report its length.
+        heartbeats, or if the health assessment reports its worker as missing. It is LEFT if its
+        last worker has shut down. Any other queue is UNUSED, or UNKNOWN if the broker did not
+        report its length.
         """
         if self.takers:
             return CeleryQueueState.TAKEN
@@ -138,6 +164,8 @@ class CeleryQueueRow:
             return CeleryQueueState.UNKNOWN
         if self.waiting or self.silent or self.is_worker_missing:
             return CeleryQueueState.DESERTED
+        if self.stopped:
+            return CeleryQueueState.LEFT
         return CeleryQueueState.UNKNOWN if self.waiting is None else CeleryQueueState.UNUSED
 
     def to_json(self) -> dict[str, Any]:
@@ -175,13 +203,14 @@ def celery_queue_rows(
     rows = []
     for name in queue_names:
         consumers = [each for each in workers if name in each.report.queues]
-        silent = [each for each in consumers if not each.alive]
+        silent = [each for each in consumers if each.state is WorkerState.SILENT]
         row = CeleryQueueRow(
             name=name,
             waiting=None if waiting is None else waiting.get(name),
             takers=tuple(each.name for each in consumers if each.alive),
             silent=tuple(each.name for each in silent),
             left_ms=max((each.heard_ms for each in silent), default=None),
+            stopped=tuple(each.name for each in consumers if each.state is WorkerState.STOPPED),
             is_worker_missing=name in missing_workers,
             lists_all_workers=lists_all_workers,
         )
@@ -226,12 +255,8 @@ def summarize_workers(
     workers: Iterable[WorkerRow],
     queues: Iterable[CeleryQueueRow],
     error: Text = "",
-    missing: Problem | None = None,
 ) -> WorkersSummary:
-    """Summarize the state of all processes.
-
-    `error` says why not all of them are known. `missing` is a health problem about one of them.
-    """
+    """Summarize the heartbeats. `error` says why not all of them are known."""
     if error:
         return WorkersSummary(
             icon="unknown",
@@ -243,14 +268,10 @@ def summarize_workers(
     unserved = [row for row in queues if row.state is CeleryQueueState.DESERTED]
     if unserved:
         return _unserved_summary(unserved)
-    if missing:
-        hue = "bad" if missing.status is HealthStatus.DOWN else "wait"
-        title = format_lazy(_("{title}."), title=missing.title)
-        return WorkersSummary(icon="bad", hue=hue, text=title, more=missing.fix)
     alive = [worker.report for worker in workers if worker.alive]
     if not alive:
         return WorkersSummary(icon="ended", hue="idle", text=_("No process is sending heartbeats."))
-    return _online_summary(alive, silent=len(workers) - len(alive))
+    return _online_summary(alive, silent=sum(row.state is WorkerState.SILENT for row in workers))
 
 
 def _online_summary(alive: list[ProcessStatus], *, silent: int) -> WorkersSummary:

@@ -13,7 +13,7 @@ from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
 from coordination.admin_base.columns import AdminColumns
-from coordination.admin_base.model_admins import InterventionAdmin
+from coordination.admin_base.health_column import HealthColumnAdmin
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.admin import DatabaseFilter
 from coordination.django_tasks.schedule.declarations import periodic_tasks
@@ -38,7 +38,7 @@ _SUMMARY = ("name", "timetable", "is_paused", "last_run_us", "next_run_us")
 
 
 @admin.register(ScheduleRow)
-class ScheduleAdmin(InterventionAdmin):
+class ScheduleAdmin(HealthColumnAdmin):
     list_display = SCHEDULE.pick(*_SUMMARY)
     list_filter = (DatabaseFilter,)
     show_facets = admin.ShowFacets.NEVER
@@ -47,6 +47,7 @@ class ScheduleAdmin(InterventionAdmin):
     fieldsets = (SCHEDULE.fieldset(None, *_SUMMARY, "error"),)
     actions_module = "coordination.django_tasks.schedule.actions"
     audit_object = "schedule"
+    health_scopes = {"schedule": "name"}
     count_format = ngettext_lazy("{count} schedule", "{count} schedules", "count")
     confirmation_template = "admin/coordination/confirm_schedules.html"
 

@@ -151,6 +151,8 @@ def _find_deadlocks(
         if lock.key in started_ms
     )
     params = {"count": len(started_ms), "affected": tuple(affected[:AFFECTED_MAX])}
+    if unlisted := affected[AFFECTED_MAX:]:  # their own rows must show the problem too
+        params["also_affected"] = tuple(unlisted)
     if len(affected) < len(started_ms):  # no page shows this cycle
         deadlocked = [lock for lock in locks if lock.key in started_ms]
         owners = {holder.owner for lock in deadlocked for holder in lock.holders}

@@ -17,14 +17,15 @@ def link_to_tasks(label: Text, *, backend: str, **terms: str) -> PageLink:
     return PageLink(label, "task-results", f"?{urlencode({'q': query})}")
 
 
+def store_of_backend(backend: str) -> str:
+    """Return the alias of the store that holds the queues of a backend in TASKS."""
+    using: str | None = task_entries().get(backend, {}).get("OPTIONS", {}).get("USING")
+    return using or registry.route("queue", "tasks.default", using=None)
+
+
 def link_to_tasks_of(key: str, label: Text, **terms: str) -> PageLink:
     """Return a link to the tasks that match `terms` in the queue with this key."""
     store = store_alias(key)
     name = task_queue_name(key)
-    routed = registry.route("queue", "tasks.default", using=None)
-    backends = [
-        alias
-        for alias, entry in task_entries().items()
-        if (entry.get("OPTIONS", {}).get("USING") or routed) == store
-    ]
+    backends = [alias for alias in task_entries() if store_of_backend(alias) == store]
     return link_to_tasks(label, backend=",".join(backends), **terms, queue_name=name)

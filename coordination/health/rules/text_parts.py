@@ -40,6 +40,11 @@ def task_queue_name(key: str) -> str:
     return queue_name(key).removeprefix(_TASK_QUEUE_PREFIX)
 
 
+def task_queue_key(store: str, name: str) -> str:
+    """Return the key of the queue that has this name in TASKS."""
+    return f"{store} {_TASK_QUEUE_PREFIX}{name}"
+
+
 def with_error(text: Text, error: str) -> Text:
     """Return `text`, followed by a server's error message if there is one."""
     if not error:

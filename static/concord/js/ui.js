@@ -71,6 +71,8 @@ const ADDRESSES = { lock: lockUrl, counter: counterUrl, queue: (key) => queueUrl
   "dead-letters": (key) => namedUrl(shell.dead_letters, storeOf(key), queueName(key)) };
 const NAMES = { lock: keyName, counter: counterName, queue: queueName, cache: (alias) => alias, worker: (name) => name };
 export const objectUrl = (object, name) => (ADDRESSES[object] ?? transactionUrl)(name);
+// The URL of the link of a health problem.
+export const problemUrl = ({ page, key, suffix }) => (key ? objectUrl(page, key) : shell[page]) + suffix;
 export const nameOf = (object, name) => (NAMES[object] ?? tail)(name);
 export const Named = ({ object, name }) =>
   NAMES[object] ? html`<span class="mono">${nameOf(object, name)}</span>` : html`<${Gid} gid=${name} />`;

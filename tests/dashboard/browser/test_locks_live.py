@@ -230,7 +230,7 @@ def test_leases_show_as_unknown_while_the_server_is_down(web: Web, open_tab: Ope
         live(page)
         web.kill()
         try:
-            expect(page.locator("#rows td.ps").first).to_have_text("Unknown", timeout=30_000)
+            expect(page.locator("#rows td.ps .st").first).to_have_text("Unknown", timeout=30_000)
             expect(page.locator("#rows .leasec")).to_have_text("unknown")
         finally:
             web.start()

@@ -78,7 +78,7 @@ def test_the_list_updates_states_and_counts_live(
         expect(shown.locator("td.ps")).to_have_text("Flowing")
         expect(shown.locator(".flow")).to_have_count(1)
         again(row, ready=1_204, dead=37, seen_at=ago(-601))
-        expect(shown.locator("td.ps")).to_have_text("Dead letters")
+        expect(shown.locator("td.ps .st")).to_have_text("Dead letters")
         expect(shown).to_contain_text("1,204")
         expect(shown.locator("td.deadn")).to_have_text("37")
         expect(page.locator(".rail [data-rail=queues]")).to_contain_text("1")

@@ -1,6 +1,5 @@
 """The states and the summary that the workers page derives from heartbeats."""
 
-from coordination.health.types import Cause, HealthStatus, Problem
 from coordination.workers.types import (
     SILENT_MS,
     LastHeartbeat,
@@ -80,11 +79,6 @@ def test_unavailable_heartbeats_are_reported_as_unknown() -> None:
         "The status of the workers is unknown.",
         "Redis does not answer.",
     )
-
-
-def test_a_missing_sweeper_is_reported() -> None:
-    missing = Problem(cause=Cause.SWEEPER_MISSING, status=HealthStatus.DEGRADED)
-    assert summarize_workers(OTHERS[:1], (), missing=missing).text == "The sweeper is not running."
 
 
 def test_waiting_messages_prove_nothing_while_workers_may_be_unlisted() -> None:

@@ -453,6 +453,15 @@ def test_a_problem_does_not_end_just_below_its_limit(start, lower):
     assert after(CASES[start][0], CASES[lower][0], ms=1_000) == CASES[start][1]
 
 
+def test_no_problem_proves_nothing_until_the_records_have_caught_up():
+    during = assess(facts(outages=[outage("database", "default", is_coordinator=True)]), {})
+    assert assess(facts(), remember({}, during, NOW - 3_000)).awaits_evidence
+    assert not assess(facts(), remember({}, during, NOW - 13_000)).awaits_evidence
+    assert assess(facts(observer=observer(15_000, lagging=True)), {}).awaits_evidence
+    assert assess(replace(facts(), is_coordinator_pending=True), {}).awaits_evidence
+    assert not assess(facts(), {}).awaits_evidence
+
+
 def test_causes_without_evidence_are_unknown():
     assert assess(facts(), {}).unknown == set()
     assert Cause.SWEEPER_MISSING in assess(blind(), {}).unknown

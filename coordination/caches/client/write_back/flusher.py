@@ -357,7 +357,7 @@ class Flusher:
         return evictions
 
     def _capture(self, rejected: RejectedChange[Any], *, attempt: int) -> None:
-        key = _storable_key(rejected.change.key)
+        key = storable_key(rejected.change.key)
         self._source_adapter.capture_failure(rejected.error, "flush", attempt=attempt, key=key)
 
     def _absorb_dead_letters(self, latest: Sequence[JournalEntry]) -> Sequence[JournalEntry]:
@@ -375,7 +375,7 @@ class Flusher:
             dead_keys = {key for (key,) in cursor.fetchall()}
         if not dead_keys:
             return latest
-        changes = {_storable_key(entry.key): entry for entry in latest}
+        changes = {storable_key(entry.key): entry for entry in latest}
         superseded = dead_letter_rows.filter(key__in=dead_keys & changes.keys())
         for row in superseded:
             rejected, entry = _retried_change(row), changes[row.key]
@@ -394,7 +394,7 @@ class Flusher:
             CacheDeadLetter(
                 journal=self._leases.journal,
                 shard=each.change.shard,
-                key=_storable_key(each.change.key),
+                key=storable_key(each.change.key),
                 number=each.change.number,
                 payload=each.change.payload,
                 is_update=each.change.is_update,
@@ -453,7 +453,7 @@ def _log_discarded(keys: Sequence[bytes]) -> None:
         logger.warning(
             "Discarded the write-back changes of %d deleted rows, such as that of %r.",
             len(keys),
-            _storable_key(keys[0]),
+            storable_key(keys[0]),
         )
 
 
@@ -485,7 +485,7 @@ def _conflicting_keys(rejected: Iterable[RejectedChange[Any]]) -> list[bytes]:
     return [each.change.key for each in rejected if isinstance(each.error, ConflictError)]
 
 
-def _storable_key(key: bytes) -> str:
+def storable_key(key: bytes) -> str:
     """Return a key as text that PostgreSQL can store."""
     return key.decode(errors="replace").replace("\0", "\\0")
 

@@ -4,7 +4,7 @@ import { capped, figure, micros, number } from "../format.js";
 import { t } from "../i18n.js";
 import { dataStale } from "../live/freshness.js";
 import { html, Icon } from "../ui.js";
-import { LastRead } from "./last_read.js";
+import { LastRead, outdatedSince } from "./last_read.js";
 
 const UNKNOWN = "–";
 const FORMATS = { count: number, capped: (value) => capped(value, shell.count_max), micros, rate: (value) => t("{rate}/s", { rate: figure(value) }), percent: (value) => `${figure(value)} %` };
@@ -20,4 +20,4 @@ export const FigureGroup = ({ group }) => html`<a class="vt figure-group" data-g
 
 export const Panel = ({ panel }) => html`<section class="vt panel-tile">
   <header><h2>${panel.title}</h2><${LastRead} ms=${panel.last_read_ms} /></header>
-  <dl>${panel.rows.map((row) => html`<div data-s=${row.state}><dt>${row.label}</dt><dd>${row.value}</dd></div>`)}</dl></section>`;
+  <dl>${panel.rows.map((row) => html`<div data-s=${outdatedSince(panel.last_read_ms) === null ? row.state : "unknown"}><dt>${row.label}</dt><dd>${row.value}</dd></div>`)}</dl></section>`;

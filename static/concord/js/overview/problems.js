@@ -5,9 +5,10 @@ import { t, tn } from "../i18n.js";
 import { now } from "../live/clock.js";
 import { health } from "../live/health.js";
 import { Command } from "../parts/copy.js";
-import { html, Icon, objectUrl, tail } from "../ui.js";
+import { html, Icon, objectUrl, problemUrl, tail } from "../ui.js";
 
-function summarize({ status, problems, processes_confirmed }) {
+function summarize({ status, problems, processes_confirmed, awaits_evidence }) {
+  if (status === "unknown" && awaits_evidence) return t("The records have not caught up yet, so a problem could be hidden.");
   if (status === "unknown") return t("This page receives no current status from its server. Check the web process and the coordinator's database.");
   if (status === "ok" && !processes_confirmed) return t("Not every needed process has confirmed that it is running.");
   if (status === "ok") return t("The needed processes are running, the servers respond, and no violation of a guarantee was found.");
@@ -23,8 +24,6 @@ export function Headline() {
     <div><h1 data-health=${status} aria-live="polite">${headline}</h1><p>${summarize(health.value)}</p></div></div>`;
 }
 
-const linkUrl = ({ page, key, suffix }) => (key ? objectUrl(page, key) : shell[page]) + suffix;
-
 const Affected = ({ objects }) => html`<ul class="affected" aria-label=${t("Affected objects")}>${objects.map(({ kind, key, name }) => html`<li key=${kind + key}>
   <a href=${objectUrl(kind, key)} title=${name}><span>${name}</span>${kind === "transaction" && html` <b>${tail(key)}</b>`}</a></li>`)}</ul>`;
 
@@ -35,7 +34,7 @@ function Problem({ problem }) {
     <div class="what"><header><h2>${title}</h2><span class="st" data-s=${hue}>${label}</span>
       ${since !== null && html`<time datetime=${new Date(since).toISOString()} title=${new Date(since).toISOString()}>${t("for {duration}", { duration: duration(now.value - since) })}</time>`}</header>
       <p>${effect}</p>${affected.length > 0 && html`<${Affected} objects=${affected} />`}</div>
-    <div class="fix"><p>${fix}</p>${command && html`<${Command} text=${command} />`}${link && html`<a class="btn" href=${linkUrl(link)}>${link.label}</a>`}</div></li>`;
+    <div class="fix"><p>${fix}</p>${command && html`<${Command} text=${command} />`}${link && html`<a class="btn" href=${problemUrl(link)}>${link.label}</a>`}</div></li>`;
 }
 
 export const Problems = () => [...health.value.problems, ...health.value.notices]

@@ -5,7 +5,7 @@ import { t } from "../i18n.js";
 import { now } from "../live/clock.js";
 import { dataStale } from "../live/freshness.js";
 import { html, Icon } from "../ui.js";
-import { LastRead } from "./last_read.js";
+import { LastRead, outdatedSince } from "./last_read.js";
 
 const urlOf = ({ page, suffix }) => shell[page] + suffix;
 
@@ -21,10 +21,11 @@ function Row({ row, lastReadMs }) {
 const Total = ({ label, value, hue }) => html`<div><dt>${label}</dt><dd class=${hue}>${value}</dd></div>`;
 
 const InDoubt = ({ count, lastReadMs }) => html`<div><dt>${t("In doubt")}</dt>
-  <dd class=${count ? "wait" : ""}>${capped(count, shell.count_max)} <${LastRead} ms=${lastReadMs} /></dd></div>`;
+  <dd class=${count ? "wait" : ""}>${capped(count, shell.count_max)} ${lastReadMs !== null && html`<${LastRead} ms=${lastReadMs} />`}</dd></div>`;
 
 function Content({ panel, inDoubt }) {
-  const { figures, rows, last_read_ms: lastReadMs } = panel;
+  const { figures, rows } = panel;
+  const lastReadMs = outdatedSince(panel.last_read_ms);
   if (figures.length === 0) return html`<p class="pad dim">${t("Unknown, because the query failed or timed out.")}</p>`;
   return html`<dl>${figures.map((figure) => html`<${Total} ...${figure} />`)}
       ${inDoubt && html`<${InDoubt} ...${inDoubt} />`}</dl>

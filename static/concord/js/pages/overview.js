@@ -6,7 +6,7 @@ import { data, shell } from "../boot.js";
 import { duration } from "../format.js";
 import { t } from "../i18n.js";
 import { now } from "../live/clock.js";
-import { subscribe } from "../live/socket.js";
+import { feedStatus, subscribe } from "../live/socket.js";
 import { Topic } from "../live/topic.js";
 import { FigureGroup, Panel } from "../overview/figures.js";
 import { Headline, Problems } from "../overview/problems.js";
@@ -42,9 +42,13 @@ function Incidents() {
 }
 
 function Tile({ verdict }) {
-  const state = verdictAt(verdict, now.value);
+  const recorded = verdictAt(verdict, now.value);
+  // A page without updates would not learn of a new violation.
+  const isOutdated = recorded === "HOLDS" && feedStatus.value === "stale";
+  const state = isOutdated ? "UNPROVEN" : recorded;
+  const caption = isOutdated ? t("checked {duration} ago", { duration: duration(now.value - verdict.at) }) : captionOf(verdict, now.value);
   return html`<a class="vt" data-v=${shell.labels.verdicts[state][1]} href=${`${shell.verdicts}${verdict.name}/`} title=${verdict.claim}>
-    <header><h2>${verdict.title}</h2><${VerdictState} state=${state} /></header><p>${captionOf(verdict, now.value)}</p></a>`;
+    <header><h2>${verdict.title}</h2><${VerdictState} state=${state} /></header><p>${caption}</p></a>`;
 }
 
 function Tiles() {

@@ -49,7 +49,7 @@ function Row({ row }) {
       ${row.unstarted_id && html`<p><a class="link" href=${taskUrl(row.unstarted_id)}>${t("Runs are skipped while an earlier run waits to start.")}</a></p>`}</td>
     <td class="pa"><${Timetable} row=${row} /></td>
     <td class="pa"><span class="ponly">${t("Last run")} </span><${LastRun} row=${row} /></td>
-    <td class="pa"><span class="ponly">${t("Next run")} </span><${NextRun} row=${row} /></td>
+    <td class="pa"><span class="ponly">${t("Next run")} </span><${NextRun} row=${row} /><object-health class="badge" data-schedule=${row.name} /></td>
     <td class="r pa"><${Action} ...${toggle} name=${row.name} denied=${data.denied.pause} /> <${Action} dialog="run" icon="play" label=${t("Run now")} name=${row.name} denied=${data.denied.run} /></td></tr>`;
 }
 

@@ -193,6 +193,17 @@ class WriteBackJournal:
             for entries, end in zip(replies, last_numbers.values(), strict=True)
         )
 
+    def some_keys(self, limit: int) -> set[bytes]:
+        """Return the keys with unflushed changes: all of them, or else at least `limit`."""
+        keys: set[bytes] = set()
+        cursors = dict.fromkeys(self._values.dirty, 0)
+        while cursors and len(keys) < limit:
+            scans = [("HSCAN", dirty, cursor, "COUNT", limit) for dirty, cursor in cursors.items()]
+            replies = dict(zip(cursors, self._store.pipeline(scans), strict=True))
+            keys.update(key for _, pairs in replies.values() for key in pairs[::2])
+            cursors = {dirty: int(cursor) for dirty, (cursor, _) in replies.items() if int(cursor)}
+        return keys
+
     def count_entries(self, watermarks: Mapping[int, Watermark]) -> list[ShardCounts]:
         """Count the entries of each journal shard, given how far each has been flushed."""
         journals, written = self._values.journals, self._values.written

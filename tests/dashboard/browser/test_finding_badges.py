@@ -3,7 +3,8 @@
 from playwright.sync_api import expect
 
 from coordination.caches.observe.records import CacheRecord
-from tests.support.dashboard import caches, queues
+from examples.bank.seed_data import seed
+from tests.support.dashboard import caches, counters, queues
 from tests.support.dashboard.browser.looks import take
 from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.findings import stuck_lock
@@ -51,9 +52,13 @@ def test_a_finding_replaces_a_green_state_until_it_ends(web, open_tab):
 
 def test_old_figures_on_the_overview_show_their_age_and_are_not_green(web, open_tab):
     queues.record("emails", ready=1, seen_at=queues.ago(-600))
+    counters.holds()
+    seed(2)
     with all_processes_running(), open_tab(web, viewer()) as page:
         live(page, "/")
         expect(page.locator("[data-group=queues]")).to_be_visible()
+        expect(page.locator("#tiles [data-v=ok]").first).to_be_visible()
+        expect(page.locator("#panels [data-s=ok]").first).to_be_visible()
         expect(page.locator(".last-read")).to_have_count(0)
         with locked("concord_verdict"):
             expect(page.locator("[data-group=queues] .last-read")).to_contain_text("As of")

@@ -84,7 +84,7 @@ def test_a_key_is_looked_up_in_redis_and_in_every_process(rates: CoherentCache) 
     assert str(os.getpid()) in process_["where"]
     assert 0 <= process_["bound_us"] < 60_000_000
     page = client.get("/caches/rates/", {"key": "gbp"})
-    assert [tier["status"] for tier in page.context["tiers"]] == ["absent", "none"]
+    assert [tier["status"] for tier in page.context["tiers"]] == ["absent", "absent"]
 
 
 def test_the_owner_of_a_key_has_the_newest_version(sessions: WriteMigrateCache) -> None:

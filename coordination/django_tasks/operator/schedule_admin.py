@@ -15,7 +15,7 @@ from django.utils.translation import gettext_lazy as _
 
 from coordination.admin_base.columns import AdminColumns
 from coordination.admin_base.durations import exact_duration
-from coordination.admin_base.model_admins import InterventionAdmin
+from coordination.admin_base.health_column import HealthColumnAdmin
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.admin import DatabaseFilter
 from coordination.django_tasks.schedule.declarations import periodic_tasks
@@ -50,7 +50,7 @@ _SUMMARY = ("name", "timetable", "is_paused", "last_run_us", "next_run_us")
 
 
 @admin.register(ScheduleRow)
-class ScheduleAdmin(InterventionAdmin):
+class ScheduleAdmin(HealthColumnAdmin):
     list_display = SCHEDULE.pick(*_SUMMARY)
     list_filter = (DatabaseFilter,)
     show_facets = admin.ShowFacets.NEVER
@@ -59,6 +59,7 @@ class ScheduleAdmin(InterventionAdmin):
     fieldsets = (SCHEDULE.fieldset(None, *_SUMMARY, "error"),)
     actions_module = "coordination.django_tasks.schedule.actions"
     audit_object = "schedule"
+    health_scopes = {"schedule": "name"}
     count_format = ngettext_lazy("{count} schedule", "{count} schedules", "count")
     confirmation_template = "admin/coordination/confirm_schedules.html"
 

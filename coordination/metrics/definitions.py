@@ -133,7 +133,7 @@ def _transactions(snapshot: MetricsSnapshot) -> Iterator[Metric]:
 
 
 _TRANSACTION_TOTALS: Final = (
-    *("begun", "committed", "aborted", "ended", "decide_ms_sum", "window_ms_sum"),
+    *("begun", "committed", "aborted", "decide_ms_sum", "window_ms_sum", "window_longer"),
     *WINDOWS_MS.values(),
 )
 
@@ -161,7 +161,7 @@ def _decisions(sums: dict[str, int]) -> Iterator[Metric]:
     yield HistogramMetricFamily(
         "concord_transaction_applying_seconds",
         "Time from the decision of a transaction until all its branches have finished.",
-        buckets=[*buckets, ("+Inf", sums["ended"])],
+        buckets=[*buckets, ("+Inf", cumulative + sums["window_longer"])],
         sum_value=sums["window_ms_sum"] / 1000,
     )
 

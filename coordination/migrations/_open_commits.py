@@ -57,7 +57,7 @@ WHERE datname = current_database() AND locktype = 'advisory' AND mode = 'ShareLo
 _HAS_RECORD = "SELECT 1 FROM concord_commit WHERE branch_gid LIKE 'cc:{gid}:%'"
 _PAGE = """
 SELECT branch_gid, outcome, details FROM concord_commit WHERE branch_gid > '{after}'
-ORDER BY branch_gid LIMIT {limit}"""
+    AND starts_with(branch_gid, 'cc:') ORDER BY branch_gid LIMIT {limit}"""
 _DELETE = "DELETE FROM concord_commit WHERE branch_gid IN ({keys})"
 
 

@@ -182,14 +182,15 @@ def cancel_transaction(
     action, actor = Action.RESOLVE_TRANSACTION, callers.signer()
     with intervention(action, object="transaction", name=gid, actor=actor, reason=reason) as record:
         callers.require_action(action)
-        response = _cancel(gid, commit, f"{OPERATOR_REASON}{actor}: {reason}")
+        response = _cancel(gid, commit, f"{OPERATOR_REASON}{actor}: {reason}", actor=actor)
         record.after = {"outcome": response["outcome"]}
     return response
 
 
-def _cancel(gid: str, commit: LiveCommit | None, reason: str) -> dict[str, Any]:
+def _cancel(gid: str, commit: LiveCommit | None, reason: str, *, actor: str = "") -> dict[str, Any]:
     if commit is not None:
-        return _status_response(gid, interventions.decide(commit, Outcome.ABORTED, reason=reason))
+        decided = interventions.decide(commit, Outcome.ABORTED, reason=reason, actor=actor)
+        return _status_response(gid, decided)
     status = action_runner.cancel(gid, reason=reason) if is_gid(gid) else None
     return _status_response(gid, _require_known(gid, status))
 

@@ -78,7 +78,6 @@ VOTE_POLL_MAX_S = 0.1
 class BlockTransaction:
     """The distributed transaction behind a block. It implements `ending.SharedCommit`."""
 
-    records_checks = False
     idle_database: BlockDatabase | None = None
 
     def __init__(self, name: str, databases: Mapping[str, BlockDatabase]) -> None:
@@ -178,6 +177,10 @@ class BlockTransaction:
             self._require_committed()
 
     # After `commit` has returned or raised
+
+    def unrecorded_s(self, *, checks_s: float, commit_s: float) -> float:
+        """Return the time of the checks, because the transaction's rows are written after them."""
+        return checks_s
 
     def wait_until_recorded(self) -> None:
         """Read the reply that `commit` has left pending. Call this before any hook or return."""

@@ -31,6 +31,7 @@ from coordination.transactions.client import hook_runner
 from coordination.transactions.core import branch_names, deciding
 from coordination.transactions.core.branch_names import BranchName
 from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState
+from coordination.transactions.core.late_finishes import Finisher, FinisherRole
 from coordination.transactions.core.types import Outcome, Protocol
 from coordination.transactions.deciding import pruning, records, recovery
 from coordination.transactions.deciding.records import CommitDetails
@@ -53,8 +54,6 @@ def limit_ms(due: float) -> int:
 class DecidedCommit:
     """One such commit. It implements `ending.SharedCommit`."""
 
-    records_checks = True
-
     def __init__(self, gid: str, name: str, *, has_readers: bool, started: float) -> None:
         self.gid = gid
         self.name = name
@@ -69,7 +68,7 @@ class DecidedCommit:
         self._details: CommitDetails
         self._due = 0.0
         self._may_have_sent_commit = False
-        self._progress = Progress()
+        self._progress = Progress(finisher=Finisher(FinisherRole.CALLER, identity()))
         self._failed_alias: str | None = None
 
     @property
@@ -92,6 +91,10 @@ class DecidedCommit:
         states = self._progress.states
         pending = [seq for seq in self._names if states.get(seq) is not BranchState.COMMITTED]
         return tuple(sorted(self._databases[seq].alias for seq in pending))
+
+    def unrecorded_s(self, *, checks_s: float, commit_s: float) -> float:
+        """Return the time after the checks, unless a finish note covers it, or is going to."""
+        return 0.0 if self._progress.finished_now or self.pending_databases else commit_s
 
     def commit(self, written: Mapping[BlockDatabase, WriteStatus], *, due: float) -> None:
         """Return once the commit is decided. `due` is the block's monotonic deadline."""

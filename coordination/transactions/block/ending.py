@@ -65,8 +65,6 @@ def cleanup_due(due: float) -> float:
 class SharedCommit(Protocol):
     """A commit that spans databases or participants: `DecidedCommit` or `BlockTransaction`."""
 
-    records_checks: bool
-    """Whether its record's duration is that of the checks before `commit`, or that of `commit`."""
     idle_database: BlockDatabase | None
     """The database to leave first, if `commit` has succeeded and left every session idle."""
 
@@ -74,6 +72,8 @@ class SharedCommit(Protocol):
     def is_recorded(self) -> bool: ...
 
     def commit(self, written: Written, *, due: float) -> None: ...
+
+    def unrecorded_s(self, *, checks_s: float, commit_s: float) -> float: ...
 
     def wait_until_visible(self) -> Outcome | None: ...
 
@@ -291,7 +291,7 @@ class BlockEnding:
             self.is_committed = True
             self.duration_s = clock.monotonic() - self._started
             commit_s = self.duration_s - checks_s
-            self.unrecorded_s = commit_s if transaction.records_checks else checks_s
+            self.unrecorded_s = transaction.unrecorded_s(checks_s=checks_s, commit_s=commit_s)
         except BaseException as error:
             outcome = self._settle(transaction)
             if outcome is not Outcome.ABORTED:  # an ORM cache must assume that the rows changed

@@ -11,6 +11,7 @@ from coordination.transactions.core.types import BLOCK_PARTICIPANT, SKIPPED_REAS
 
 PERIOD_MS: Final = 5_000
 VOTED_NO: Final = " voted no"
+VIOLATED: Final = "decided to commit, but violated atomicity"
 
 # A stored no vote has only its reason. One capitalized word, as in "Declined: no funds", is more
 # likely a reason for `vote_no()` than an exception's class.
@@ -80,7 +81,7 @@ class EndingCount:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommitSummary:
-    """All commits of one name. The durations are those of the successful ones."""
+    """All commits of one name. The durations are those of the ones that decided to commit."""
 
     name: str
     """Empty for the names that exceeded a cap."""
@@ -155,20 +156,34 @@ def merge(counts: Iterable[EndingCount]) -> list[EndingCount]:
     return [merged[key] for key in sorted(merged)]
 
 
-def summarize(counts: Iterable[EndingCount]) -> list[CommitSummary]:
-    """Return a summary for each name, worst first. `counts` has each name's errors only once."""
+def summarize(
+    counts: Iterable[EndingCount], *, violated: Iterable[EndingCount] = ()
+) -> list[CommitSummary]:
+    """Return a summary for each name, worst first. `counts` has each name's errors only once.
+
+    `violated` has the commits that were counted as done, and have turned out to be failures.
+    """
     by_name = defaultdict(list)
     for count in counts:
         by_name[count.name].append(count)
-    summaries = [_summary(name, of_name) for name, of_name in sorted(by_name.items())]
+    failures: dict[str, EndingCount] = {}
+    for count in violated:
+        failures[count.name] = failures[count.name].plus(count) if count.name in failures else count
+    for name, count in failures.items():
+        by_name[name].append(count)
+    summaries = [
+        _summary(name, of_name, violated=failures[name].count if name in failures else 0)
+        for name, of_name in sorted(by_name.items())
+    ]
     return sorted(summaries, key=lambda summary: (-summary.failed, -summary.total))
 
 
-def _summary(name: str, counts: Sequence[EndingCount]) -> CommitSummary:
+def _summary(name: str, counts: Sequence[EndingCount], *, violated: int) -> CommitSummary:
     totals = dict.fromkeys(Ending, 0)
     for count in counts:
         totals[count.ending] += count.count
-    done = totals[Ending.DONE]
+    timed = totals[Ending.DONE]
+    done = max(0, timed - violated)
     successes = [count for count in counts if count.ending is Ending.DONE]
     errors = [count for count in counts if count.ending is not Ending.DONE and count.count]
     errors.sort(key=lambda count: (count.ending is Ending.REFUSED, -count.count, count.error))
@@ -177,7 +192,7 @@ def _summary(name: str, counts: Sequence[EndingCount]) -> CommitSummary:
     if done:
         longest_ms = max(count.longest_ms for count in successes)
         # A caller reports a slow commit before the observer counts it.
-        mean_ms = min(sum(count.total_ms for count in successes) // done, longest_ms)
+        mean_ms = min(sum(count.total_ms for count in successes) // timed, longest_ms)
     return CommitSummary(
         name=name,
         done=done,

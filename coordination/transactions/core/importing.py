@@ -32,6 +32,8 @@ class CommitState:
     decision: Outcome | None
     members: Sequence[BranchState]
     """In the order of their `seq`, with the decider."""
+    is_being_noted: bool = False
+    """Whether a process is about to record that it has finished a branch."""
 
     @property
     def outcome(self) -> Outcome:
@@ -61,6 +63,8 @@ def next_step(state: CommitState, *, age_s: float, retention_s: float) -> Import
     """Decide about a commit all of whose databases could be read."""
     if BranchState.PREPARED in state.members:
         return ImportStep.DOUBT if state.heuristic else ImportStep.WAIT
+    if state.is_being_noted:
+        return ImportStep.WAIT
     if ActualOutcome.HEURISTIC_COMMIT in state.actuals:
         return ImportStep.IMPORT  # no pruning explains that
     if may_be_pruned(age_s=age_s, retention_s=retention_s):

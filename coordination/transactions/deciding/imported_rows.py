@@ -1,11 +1,12 @@
 """Builds the SQL that stores ended commits as the coordinator's rows and events. No I/O.
 
-No database records when a branch finished, so a commit counts as ended with its last record.
+Only a branch with a finish note has a time for its end; see `core.late_finishes` for the others.
 """
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Any
 
 from coordination.connections.django_db.pending_query import ascii_literal
@@ -13,6 +14,7 @@ from coordination.kernel.timestamps import us_to_iso
 from coordination.kernel.transaction_ids import node_of
 from coordination.transactions.core.deciding import DECIDER_SEQ
 from coordination.transactions.core.importing import CommitState
+from coordination.transactions.core.late_finishes import LateFinish
 from coordination.transactions.core.types import (
     BLOCK_PARTICIPANT,
     ROW_REGISTER,
@@ -50,7 +52,7 @@ WITH given AS (
     INSERT INTO concord_branch (transaction_id, seq, participant, node, "using", mode, form, args,
         after, vote, reason, actual, after_commit, attempts, last_error, voted_at, finished_at)
     SELECT t.gid, b.seq, b.participant, b.node, b."using", b.mode, b.form, b.args, b.after, b.vote,
-        b.reason, b.actual, false, 0, '', b.voted_at, t.decided_at
+        b.reason, b.actual, false, 0, '', b.voted_at, b.finished_at
     FROM fresh t, jsonb_populate_recordset(NULL::concord_branch, t.branches) b
 )
 INSERT INTO concord_event_row (kind, object, name, version, at, node, actor, data)
@@ -59,7 +61,8 @@ SELECT e.event->>0, 'transaction', t.gid, e.version, (e.event->>1)::timestamptz,
 FROM fresh t, jsonb_array_elements(t.events) WITH ORDINALITY AS e(event, version)
 ORDER BY t.decided_at, t.gid, e.version"""
 _END = """
-UPDATE concord_transaction SET ended_at = decided_at, next_at = NULL, audited_at = {audited_at}
+UPDATE concord_transaction t SET next_at = NULL, audited_at = {audited_at}, ended_at = greatest(
+    decided_at, (SELECT max(finished_at) FROM concord_branch WHERE transaction_id = t.gid))
 WHERE gid = ANY(ARRAY(SELECT gid FROM concord_transaction
     WHERE gid IN ({gids}) AND ended_at IS NULL ORDER BY gid FOR NO KEY UPDATE))"""
 
@@ -72,11 +75,20 @@ class EndedCommit:
     state: CommitState
     written_us: Mapping[int, int]
     """The time of each record that exists, by its `seq`."""
+    late_finishes: Mapping[int, LateFinish]
 
     @property
     def decided_us(self) -> int:
         """Return the time of the last record, which the decision follows at once."""
         return max(self.written_us.values(), default=self.details.started_us)
+
+    def prepared_us(self, seq: int) -> int | None:
+        """Return when a branch was prepared before the decision, if that is recorded."""
+        if self.state.outcome is Outcome.COMMITTED:
+            own_us = None if seq == DECIDER_SEQ else self.written_us.get(seq)
+            return own_us or self.decided_us
+        late = self.late_finishes.get(seq)  # a rollback removes the branch's record
+        return late.prepared_us if late and late.prepared_us <= self.decided_us else None
 
 
 def insert_sql(commits: Sequence[EndedCommit]) -> str:
@@ -102,7 +114,9 @@ def _gids(commits: Sequence[EndedCommit]) -> str:
 
 def _row(commit: EndedCommit) -> dict[str, Any]:
     details = commit.details
-    begun_us = min([details.started_us, *commit.written_us.values()])  # the clocks may differ
+    prepared_us = [finish.prepared_us for finish in commit.late_finishes.values()]
+    # The clocks may differ.
+    begun_us = min([details.started_us, *commit.written_us.values(), *prepared_us])
     plans = list(_plans(details))
     row = {
         "gid": details.gid,
@@ -140,9 +154,14 @@ def _plans(details: CommitDetails) -> Iterator[dict[str, Any]]:
 def _results(commit: EndedCommit) -> Iterator[dict[str, Any]]:
     for seq, actual in enumerate(commit.state.actuals, start=DECIDER_SEQ):
         result = {"actual": actual, "reason": _REASONS.get(actual, "")}
-        if commit.state.outcome is Outcome.COMMITTED:  # an abort leaves no trace of the votes
-            prepared_us = None if seq == DECIDER_SEQ else commit.written_us.get(seq)
-            result |= {"vote": Vote.YES, "voted_at": us_to_iso(prepared_us or commit.decided_us)}
+        if (prepared_us := commit.prepared_us(seq)) is not None:
+            result |= {"vote": Vote.YES, "voted_at": us_to_iso(prepared_us)}
+        finished_us = commit.decided_us
+        # A note says nothing of the step that went against the decision.
+        if not actual.heuristic and (late := commit.late_finishes.get(seq)):
+            result["reason"] = late.finisher.reason
+            finished_us = max(late.at_us, finished_us + 1)  # the clocks may differ
+        result["finished_at"] = us_to_iso(finished_us)
         yield result
 
 
@@ -158,14 +177,16 @@ def _events(
     begun = data(row, "name", "node", "deadline_at", branches=plans, **fixed)
     yield "transaction.begun", row["created_at"], begun
     decider, *unfinished = row["branches"]
+    prepared = [branch for branch in unfinished if "vote" in branch]
+    for branch in sorted(prepared, key=itemgetter("voted_at")):
+        vote = data(branch, "seq", "vote", reason="", actual=None)
+        yield "branch.voted", branch["voted_at"], vote
     if row["outcome"] is Outcome.COMMITTED:
-        for branch in sorted(unfinished, key=lambda branch: branch["voted_at"]):
-            vote = data(branch, "seq", "vote", reason="", actual=None)
-            yield "branch.voted", branch["voted_at"], vote
         yield "branch.voted", row["decided_at"], data(decider, "seq", "vote", "reason", "actual")
     else:
         unfinished = row["branches"]
     yield "transaction.decided", row["decided_at"], data(row, "outcome", "reason")
-    for branch in unfinished:
-        yield "branch.finished", row["decided_at"], data(branch, "seq", "actual", "reason")
-    yield "transaction.ended", row["decided_at"], data(row, "outcome", "heuristic")
+    for branch in sorted(unfinished, key=itemgetter("finished_at")):
+        yield "branch.finished", branch["finished_at"], data(branch, "seq", "actual", "reason")
+    ended_at = max(branch["finished_at"] for branch in row["branches"])
+    yield "transaction.ended", ended_at, data(row, "outcome", "heuristic")

@@ -4,7 +4,8 @@ An auditor of any release reports a witness row without a transaction, and an en
 without its witness rows. The order is therefore:
 
 1. Store the transaction, but not as ended.
-2. Turn the records into witness rows. The first record also stays, so that a crash loses no work.
+2. Turn the records into witness rows, and delete the finish notes. The first record also stays, so
+   that a crash loses no work.
 3. Mark the transaction as ended.
 4. Delete the first record.
 """
@@ -22,7 +23,7 @@ from coordination.kernel.transaction_ids import is_gid
 from coordination.transactions.core import importing as rules
 from coordination.transactions.core.deciding import DECIDER_SEQ, CommitMember
 from coordination.transactions.core.importing import CommitState, ImportStep
-from coordination.transactions.deciding import imported_rows, inbox, records
+from coordination.transactions.deciding import finish_notes, imported_rows, inbox, records
 from coordination.transactions.deciding.imported_rows import EndedCommit
 from coordination.transactions.deciding.inbox import DatabaseReading, ListedRecord
 from coordination.transactions.deciding.records import CommitDetails
@@ -159,7 +160,8 @@ class ImportRun:
             return
         self._write_coordinator(imported_rows.insert_sql, commits)
         hit("import.rows.after")
-        self._move(copy=_keys(commits, slice(None)), delete=_keys(commits, slice(1, None)))
+        delete = _with_notes(_keys(commits, slice(1, None)), commits)
+        self._move(copy=_keys(commits, slice(None)), delete=delete)
         commits = [commit for commit in commits if self._is_reachable(commit.details)]
         self._write_coordinator(imported_rows.end_sql, commits)
         hit("import.end.after")
@@ -177,7 +179,7 @@ class ImportRun:
         if not commits:
             return
         self._write_coordinator(imported_rows.skip_sql, commits)
-        keys = _keys(commits, slice(None))
+        keys = _with_notes(_keys(commits, slice(None)), commits)
         keys[using].update(listed[commit.details.gid].key for commit in commits)
         self._move(copy={}, delete=keys)
         self.discarded += len(commits)
@@ -209,16 +211,20 @@ def _assemble(details: CommitDetails, readings: Mapping[str, DatabaseReading]) -
     decision = None
     states = []
     written_us = {}
+    late = {}
     for seq, member in enumerate(details.members, start=DECIDER_SEQ):
         key = records.key_of(details.gid, seq)
         reading = readings[member.alias]
         states.append(reading.state(key, member))
         if key in reading.written_us:
             written_us[seq] = reading.written_us[key]
+        if key in reading.late_finishes:
+            late[seq] = reading.late_finishes[key]
         if seq == DECIDER_SEQ:
             decision = reading.outcomes.get(key)
-    state = CommitState(decision=decision, members=states)
-    return EndedCommit(details=details, state=state, written_us=written_us)
+    is_being_noted = any(finish.is_under_way for finish in late.values())
+    state = CommitState(decision=decision, members=states, is_being_noted=is_being_noted)
+    return EndedCommit(details=details, state=state, written_us=written_us, late_finishes=late)
 
 
 def _keys(commits: Sequence[EndedCommit], part: slice) -> defaultdict[str, set[str]]:
@@ -228,6 +234,18 @@ def _keys(commits: Sequence[EndedCommit], part: slice) -> defaultdict[str, set[s
         for seq in sorted(commit.written_us)[part]:
             member = commit.details.members[seq - DECIDER_SEQ]
             keys[member.alias].add(records.key_of(commit.details.gid, seq))
+    return keys
+
+
+def _with_notes(
+    keys: defaultdict[str, set[str]], commits: Sequence[EndedCommit]
+) -> defaultdict[str, set[str]]:
+    """Add the keys of the commits' finish notes to `keys`, and return it."""
+    for commit in commits:
+        for seq in commit.late_finishes:
+            member = commit.details.members[seq - DECIDER_SEQ]
+            record_key = records.key_of(commit.details.gid, seq)
+            keys[member.alias].update(finish_notes.keys_beside([record_key]))
     return keys
 
 

@@ -10,8 +10,9 @@ from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.pending_query import ascii_literal
 from coordination.transactions.core import deciding
 from coordination.transactions.core.deciding import BranchState, CommitMember
+from coordination.transactions.core.late_finishes import LateFinish
 from coordination.transactions.core.types import Outcome
-from coordination.transactions.deciding import records
+from coordination.transactions.deciding import finish_notes, records
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
 
 _IS_READABLE = """
@@ -52,6 +53,7 @@ class DatabaseReading:
     prepared: Collection[str]
     outcomes: Mapping[str, Outcome]
     written_us: Mapping[str, int]
+    late_finishes: Mapping[str, LateFinish]
 
     def state(self, key: str, member: CommitMember) -> BranchState:
         """Return the state of one branch."""
@@ -97,8 +99,12 @@ def read(using: str, keys: Collection[str]) -> DatabaseReading:
     with Sessions() as sessions:
         identity = records.identity_of(sessions, using)
         prepared = records.prepared(sessions, using)
-        sql = f"{_STORED.format(keys=_array(keys))}; SELECT {records.HAS_STANDBYS}"
-        stored, standbys = sessions.query(using, sql)
+        statements = (
+            _STORED.format(keys=_array(keys)),
+            finish_notes.read_sql(keys),
+            f"SELECT {records.HAS_STANDBYS}",
+        )
+        stored, notes, standbys = sessions.query(using, ";".join(statements))
         if standbys[0][0] == "t" and not records.flush(sessions, "import", 0, using):
             raise Obstacle(using, "is waiting for a synchronous standby")
     return DatabaseReading(
@@ -109,6 +115,7 @@ def read(using: str, keys: Collection[str]) -> DatabaseReading:
             for key, is_committed, _ in stored
         },
         written_us={key: int(at_us) for key, _, at_us in stored},
+        late_finishes=finish_notes.parse(notes),
     )
 
 

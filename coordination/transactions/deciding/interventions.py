@@ -8,7 +8,7 @@ from coordination.exceptions import InvalidArgument, OutcomeUnknown
 from coordination.kernel.text_sanitizer import note_text
 from coordination.transactions.core.live_commit import LiveCommit, PartState
 from coordination.transactions.core.types import Outcome, TransactionStatus
-from coordination.transactions.deciding import lookup, records, recovery
+from coordination.transactions.deciding import finish_notes, lookup, records, recovery
 from coordination.transactions.deciding.records import Prepared
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
 from coordination.transactions.stores.backends import store
@@ -20,7 +20,7 @@ WHERE locktype = 'advisory' AND granted AND objsubid = 1 AND datname = current_d
     AND (classid::bigint << 32 | objid::bigint) = {lock} AND state = 'idle in transaction'"""
 
 
-def retry(commits: Iterable[LiveCommit], *, reason: str = recovery.REASON) -> None:
+def retry(commits: Iterable[LiveCommit], *, reason: str = recovery.REASON, actor: str = "") -> None:
     """Run recovery now. That spares a live caller, and skips the databases that are down."""
     with Sessions() as sessions:
         for commit in commits:
@@ -29,10 +29,12 @@ def retry(commits: Iterable[LiveCommit], *, reason: str = recovery.REASON) -> No
             for part in commit.prepared:
                 with suppress(Obstacle):
                     for branch in records.prepared(sessions, part.alias, commit.gid):
-                        recovery.resolve(sessions, branch, reason=reason)
+                        recovery.resolve(sessions, branch, reason=reason, actor=actor)
 
 
-def decide(commit: LiveCommit, requested: Outcome, *, reason: str) -> TransactionStatus:
+def decide(
+    commit: LiveCommit, requested: Outcome, *, reason: str, actor: str = ""
+) -> TransactionStatus:
     """Abort an undecided commit, or apply its decision. Return its status, which has an outcome.
 
     Raises InvalidArgument if that is not possible, and OutcomeUnknown if it is not possible yet.
@@ -56,7 +58,7 @@ def decide(commit: LiveCommit, requested: Outcome, *, reason: str) -> Transactio
         # Without the right to do so, the server ends the session at the commit's time limit.
         with Sessions() as sessions, suppress(Obstacle):
             sessions.query(alias, _END_CALLER.format(lock=records.caller_lock(gid, alias)))
-    retry([commit], reason=note_text(reason, what="reason"))
+    retry([commit], reason=note_text(reason, what="reason"), actor=actor)
     after = lookup.find(gid)
     status = store().status(gid) if after is None else after.status
     if status is None or status.outcome is None:
@@ -70,7 +72,7 @@ def decide(commit: LiveCommit, requested: Outcome, *, reason: str) -> Transactio
     return replace(status, decided_now=is_open and status.outcome is requested)
 
 
-def force(commit: LiveCommit, requested: Outcome) -> int:
+def force(commit: LiveCommit, requested: Outcome, *, actor: str = "") -> int:
     """Finish the branches of a commit that has lost a database, and return their number.
 
     Raises InvalidArgument if that is not allowed, and OutcomeUnknown if a database fails.
@@ -84,8 +86,10 @@ def force(commit: LiveCommit, requested: Outcome) -> int:
             for part in commit.prepared:
                 branches += records.prepared(sessions, part.alias, gid)
             branches.sort(key=lambda branch: (branch.name.has_messages, branch.name.seq))
+            finisher = finish_notes.this_process(actor=actor)
             return sum(
-                sessions.finish(branch.using, str(branch.name), requested) for branch in branches
+                finish_notes.finish(sessions, each.using, str(each.name), requested, by=finisher)
+                for each in branches
             )
     except Obstacle as obstacle:
         raise OutcomeUnknown(

@@ -22,7 +22,7 @@ from coordination.transactions.core import pruning as rules
 from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState, CommitMember
 from coordination.transactions.core.pruning import DecisionState, PruneStep
 from coordination.transactions.core.types import Outcome
-from coordination.transactions.deciding import inbox, records
+from coordination.transactions.deciding import finish_notes, inbox, records
 from coordination.transactions.deciding.inbox import DatabaseReading
 from coordination.transactions.deciding.records import CommitDetails
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
@@ -37,6 +37,11 @@ _EXPIRED = """
 SELECT branch_gid, outcome, details FROM concord_commit
 WHERE branch_gid > '{after}' AND branch_gid < 'cc:{node}-{before_s:08x}'
     AND at < now() - interval '{retention_ms} ms' ORDER BY branch_gid LIMIT {limit}"""
+_DELETE_NOTES = """
+DELETE FROM concord_commit WHERE branch_gid IN (
+    SELECT branch_gid FROM concord_commit
+    WHERE branch_gid > '{prefix}{node}-' AND branch_gid < '{prefix}{node}.'
+        AND at < now() - interval '{retention_ms} ms' LIMIT {limit} FOR UPDATE SKIP LOCKED)"""
 
 _looked_at: dict[str, float] = {}
 
@@ -90,11 +95,23 @@ def prune_database(using: str) -> int:
                 page = _expired(sessions, using, after=after, limit=PAGE)
             pruned += _prune(using, page)
             if len(page) < PAGE:
+                _prune_notes(using)
                 return pruned
             after = page[-1][0]
     except Obstacle as obstacle:
         logger.debug("Cannot prune the records of commits: %s", obstacle)
         return pruned
+
+
+def _prune_notes(using: str) -> None:
+    sql = _DELETE_NOTES.format(
+        prefix=finish_notes.PREFIX,
+        node=conf.current().node,
+        retention_ms=conf.current().transactions.retention_ms,
+        limit=PAGE,
+    )
+    with Sessions() as sessions:
+        sessions.query(using, sql)
 
 
 def _expired(sessions: Sessions, using: str, *, after: str, limit: int) -> list[tuple[str, ...]]:

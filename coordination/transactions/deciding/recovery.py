@@ -14,8 +14,9 @@ from coordination.transactions.core.deciding import (
     CommitMember,
     RecoveryStep,
 )
+from coordination.transactions.core.late_finishes import Finisher
 from coordination.transactions.core.types import Outcome
-from coordination.transactions.deciding import records
+from coordination.transactions.deciding import finish_notes, records
 from coordination.transactions.deciding.records import CommitDetails, Prepared
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
 
@@ -32,6 +33,8 @@ REASON = "its caller was gone before the decision"
 class Progress:
     """How far a commit is."""
 
+    finisher: Finisher = field(default_factory=finish_notes.this_process)
+    """Who is recorded for the branches that this attempt finishes."""
     outcome: Outcome | None = None
     """The decision, once it is durable."""
     is_undecided: bool = False
@@ -67,14 +70,19 @@ def recover_database(using: str, *, min_age_s: float = MIN_AGE_S) -> int:
 
 
 def resolve(
-    sessions: Sessions, branch: Prepared, *, reason: str = REASON, is_needed: bool = False
+    sessions: Sessions,
+    branch: Prepared,
+    *,
+    reason: str = REASON,
+    is_needed: bool = False,
+    actor: str = "",
 ) -> Progress:
     """Finish a branch and the others of its commit, unless its caller has yet to decide.
 
-    With `is_needed`, a block cannot go on without the branch's rows.
+    With `is_needed`, a block cannot go on without the branch's rows. `actor` names an operator.
     """
     name = branch.name
-    progress = Progress()
+    progress = Progress(finisher=finish_notes.this_process(actor=actor))
     commit = decide(sessions, details_of(branch, reason), progress)
     if progress.outcome is None:
         if progress.obstacle is None and branch.age_s > name.limit_ms / 1000 + OVERDUE_S:
@@ -238,7 +246,9 @@ def _finish(
     reading = records.read(sessions, gid, seq, member)
     if reading.prepared_as is not None:
         hit("branch.finish.before")
-        progress.finished_now += sessions.finish(using, reading.prepared_as, progress.outcome)
+        progress.finished_now += finish_notes.finish(
+            sessions, using, reading.prepared_as, progress.outcome, by=progress.finisher
+        )
         hit("branch.finish.after")
         reading = records.read(sessions, gid, seq, member)
     if is_committed and reading.state is BranchState.UNKNOWN:

@@ -14,12 +14,20 @@ from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind,
 from coordination.connections.django_db import database
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.transactions.core import endings
-from coordination.transactions.core.endings import VOTED_NO, CommitSummary, Ending, EndingCount
+from coordination.transactions.core.endings import (
+    VIOLATED,
+    VOTED_NO,
+    CommitSummary,
+    Ending,
+    EndingCount,
+)
 from coordination.transactions.endings import error_lines
 from coordination.transactions.endings.statements import HOUR_S, MINUTE_S, PERIOD_S, RETENTION_S
+from coordination.transactions.stores.record_packing import PACKED_RECORDS
 
 SUMMARY_ROWS: Final = 50_000
 RECENT_ROWS: Final = 10_000
+VIOLATED_ROWS: Final = 2_000
 LATE_ABORT_MS: Final = 180_000
 """An abort this long after the deadline cleans up after an outage, and is no current failure."""
 _WINDOWS_TO_DECIDE: Final = 3
@@ -33,6 +41,22 @@ FROM (
     SELECT * FROM concord_commit_count WHERE width_s = %s AND bucket > now() - %s * interval '1 s'
     ORDER BY bucket DESC LIMIT %s) AS newest
 GROUP BY name, ending, error"""
+# The start of the oldest interval that `_SUMMARIES` covers.
+_SINCE: Final = (
+    """to_timestamp((floor(extract(epoch FROM now() - %s * interval '1 s') / %s) + 1) * %s)"""
+)
+# The audit may find a violation long after the commit was counted, or may not have run yet.
+_SUSPECTS: Final = f"""
+SELECT gid FROM (SELECT * FROM concord_violation ORDER BY id DESC LIMIT %s) AS newest
+WHERE verdict = 'atomicity' AND found_at >= {_SINCE}
+UNION ALL SELECT gid FROM (
+    SELECT gid, ended_at FROM concord_transaction_record WHERE NOT heuristic = ''
+    ORDER BY begun_at DESC LIMIT %s) AS newest
+WHERE ended_at >= {_SINCE}"""
+_VIOLATED: Final = f"""
+SELECT name, gid AS last_gid, (extract(epoch FROM ended_at) * 1000)::bigint AS last_ms
+FROM ({PACKED_RECORDS.select_named(("gid", "name", "outcome", "ended_at"))}) AS named
+WHERE outcome = 'committed' AND ended_at >= {_SINCE}"""
 _DECIDED: Final = f"""
 WITH recent AS MATERIALIZED (
     SELECT gid, name, outcome, created_at, decided_at, deadline_at,
@@ -75,8 +99,16 @@ def summaries(window_s: int) -> Summaries:
     width_s = MINUTE_S if window_s <= RETENTION_S[MINUTE_S] else HOUR_S
     groups = _read(_SUMMARIES, (width_s, window_s + width_s, SUMMARY_ROWS))
     stored_rows = sum(group.pop("stored_rows") for group in groups)
-    rows = endings.summarize(map(_stored_count, groups))
-    return Summaries(rows=rows, is_capped=stored_rows >= SUMMARY_ROWS)
+    since = (window_s + width_s, width_s, width_s)
+    suspects = _read(_SUSPECTS, (VIOLATED_ROWS, *since) * 2) if groups else []
+    gids = list({row["gid"] for row in suspects})
+    violated = _read(_VIOLATED, (gids, gids, *since)) if gids else []
+    rows = endings.summarize(
+        map(_stored_count, groups),
+        violated=[EndingCount(ending=Ending.FAILED, error=VIOLATED, **row) for row in violated],
+    )
+    is_capped = stored_rows >= SUMMARY_ROWS or len(suspects) >= VIOLATED_ROWS
+    return Summaries(rows=rows, is_capped=is_capped)
 
 
 def has_endings() -> bool:
@@ -116,7 +148,7 @@ def _stored_count(row: dict[str, Any]) -> EndingCount:
     return EndingCount(ending=Ending(row.pop("ending")), **row)
 
 
-def _read(sql: str, params: Sequence[int]) -> list[dict[str, Any]]:
+def _read(sql: str, params: Sequence[Any]) -> list[dict[str, Any]]:
     using = conf.current().transactions.using
     if database.is_postgresql(using):
         with _optional_table(), connections[using].cursor() as cursor:

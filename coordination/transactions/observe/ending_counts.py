@@ -1,4 +1,4 @@
-"""Counts the decided transactions by name and ending. No I/O."""
+"""Counts transactions by name and ending. No I/O."""
 
 from collections.abc import Iterable
 from datetime import timedelta
@@ -6,21 +6,24 @@ from datetime import timedelta
 from coordination.kernel.events import StoreEvent
 from coordination.transactions.core import endings
 from coordination.transactions.core.endings import Ending, EndingCount
-from coordination.transactions.core.types import Vote
+from coordination.transactions.core.types import Outcome, Vote
 from coordination.transactions.endings import error_lines
 from coordination.transactions.observe.projection import ProjectedTransaction
 
 
 def count(events: Iterable[tuple[StoreEvent, ProjectedTransaction]]) -> list[EndingCount]:
-    """Count the decisions. Each event comes with its transaction's record after that event."""
+    """Count the endings. Each event comes with its transaction's record after that event."""
     return endings.merge(
-        _of_decision(event, record)
-        for event, record in events
-        if event.kind == "transaction.decided"
+        _of_ending(event, record) for event, record in events if event.kind == _counted_at(record)
     )
 
 
-def _of_decision(event: StoreEvent, record: ProjectedTransaction) -> EndingCount:
+def _counted_at(record: ProjectedTransaction) -> str:
+    """Return the kind of event that counts. A commit lasts until all its branches have finished."""
+    return "transaction.ended" if record.outcome == Outcome.COMMITTED else "transaction.decided"
+
+
+def _of_ending(event: StoreEvent, record: ProjectedTransaction) -> EndingCount:
     no_votes = (branch.reason for branch in record.branches if branch.vote == Vote.NO)
     reason = endings.with_vote(record.reason, no_votes)
     timed_out = record.deadline_at is not None and event.at >= record.deadline_at

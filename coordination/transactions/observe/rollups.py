@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from coordination.kernel.events import StoreEvent
+from coordination.transactions.core.late_finishes import is_placeholder
 from coordination.transactions.observe.projection import ProjectedTransaction
 
 BUCKET_S = 5
@@ -17,7 +18,8 @@ class RollUpBucket:
     """The transaction counts and latencies of one time interval: the columns of a `RollUp` row.
 
     The `decide_*` fields measure the time from a transaction's start to its decision. The
-    `window_*` fields measure the time from the decision until every branch has finished.
+    `window_*` fields measure the time from the decision until every branch has finished. They leave
+    out the transactions for which that was not recorded.
     """
 
     begun: int = 0
@@ -81,6 +83,8 @@ def _count_decided(bucket: RollUpBucket, record: ProjectedTransaction) -> None:
 
 def _count_ended(bucket: RollUpBucket, record: ProjectedTransaction) -> None:
     bucket.ended += 1
+    if record.decided_at is None or is_placeholder(record.ended_at, record.decided_at):
+        return
     took_ms = _between_ms(record.decided_at, record.ended_at)
     bucket.window_ms_sum += took_ms
     bucket.window_ms_max = max(bucket.window_ms_max, took_ms)

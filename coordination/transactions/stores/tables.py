@@ -176,6 +176,7 @@ class CommitRecord(models.Model):
     """One database's record of a commit that one of a block's databases decides.
 
     It is inserted with the block's work, and the decider's is the decision; see `deciding.records`.
+    The table also holds the rows of `deciding.finish_notes`.
     """
 
     branch_gid = models.TextField(primary_key=True, db_collation="C")

@@ -36,7 +36,8 @@ def test_the_documentation_names_every_metric() -> None:
 
 
 def test_histogram_buckets_are_cumulative() -> None:
-    ended = {"ended": 6, "window_10ms": 3, "window_1s": 2, "window_ms_sum": 12_500}
+    ended = {"ended": 9, "window_10ms": 3, "window_1s": 2, "window_longer": 1}
+    ended["window_ms_sum"] = 12_500
     totals = {f"transactions:{name}": value for name, value in ended.items()}
     idle = MetricsSnapshot(
         health=Health(status=HealthStatus.OK),

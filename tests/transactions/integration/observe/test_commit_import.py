@@ -271,7 +271,7 @@ def test_decision_outlasts_a_branch_whose_alias_leads_to_another_database(monkey
 
     assert [candidate.retained for candidate in pruner.candidates()] == ["prepared"]
     recovery.recover_database("bank_b", min_age_s=0)
-    assert CommitRecord.objects.using("bank_b").get().outcome == "committed"
+    assert CommitRecord.objects.using("bank_b").get(pk__startswith="cc:").outcome == "committed"
 
 
 @pytest.mark.core

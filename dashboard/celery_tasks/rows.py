@@ -6,7 +6,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final, Self
 from urllib.parse import quote
 
-from coordination.celery_outbox.core.states import ENDED, CeleryState
+from coordination.celery_outbox.core.states import ENDED, CeleryState, LossReason
 from coordination.celery_outbox.operator.explanations import explain
 from coordination.celery_outbox.operator.labels import FILTER_LABELS
 from coordination.celery_outbox.operator.shown_states import (
@@ -37,6 +37,7 @@ _LOOKS: Final[dict[str, tuple[str, str, bool]]] = {
 }
 """The icon and colour of a state, and whether only the icon is coloured."""
 _OTHER_ENDING: Final = ("ended", "idle", True)
+_WITHOUT_RUN: Final = (CeleryState.EXPIRED, CeleryState.HANDED_OVER)
 
 
 def badge(state: str) -> dict[str, Any]:
@@ -113,8 +114,12 @@ class CeleryMessageRow:
 
     @property
     def duration_ms(self) -> int | None:
-        """The time of the last run."""
-        if not (self.started_ms and self.ended_ms):
+        """The time of the last run, unless the row has ended later than that run."""
+        has_failed = self.error and self.error not in LossReason
+        was_given_up = self.state in _WITHOUT_RUN or (
+            self.state == CeleryState.DISCARDED and not has_failed
+        )
+        if was_given_up or not (self.started_ms and self.ended_ms):
             return None
         return max(0, self.ended_ms - self.started_ms)
 

@@ -86,6 +86,7 @@ GRANT_STATES: Final[dict[str, tuple[Text, str, str]]] = {
     "released": (_("Released"), "unlock", "idle"),
     "expired": (_("Lease expired"), "clock", "wait"),
     "forced": (_("Force-released"), "bolt", "wait"),
+    "unseen": (_("End not recorded"), "unknown", "unknown"),
 }
 # kind of lock → icon while it is held
 LOCK_KIND_ICONS: Final[dict[str, str]] = {

@@ -6,11 +6,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any, Final
 
 from django.utils.translation import gettext, gettext_lazy, pgettext_lazy
 
 from coordination.security.redaction import redact_text
+from coordination.transactions.core import late_finishes
+from coordination.transactions.core.late_finishes import Finisher, FinisherRole
 from coordination.transactions.core.types import BLOCK_PARTICIPANT, SKIPPED_REASON
 from coordination.transactions.observe.projection import DONE_BY_HAND
 from coordination.translatable import Text
@@ -48,13 +51,23 @@ class TransactionBranchRow:
     attempts: int
     voted_ms: int | None
     finished_ms: int | None
+    """None also for a finished branch, if the time was not recorded."""
     phase: str | None
     error: str
     retry_ms: int | None
 
     @classmethod
-    def from_record(cls, data: Mapping[str, Any]) -> TransactionBranchRow:
+    def from_record(
+        cls, data: Mapping[str, Any], *, decided_at: datetime | str | None
+    ) -> TransactionBranchRow:
         """Build the row from one entry of a record's `branches`."""
+        is_timed = late_finishes.is_timed(
+            participant=data.get("participant") or "",
+            form=data.get("form") or "",
+            actual=data.get("actual"),
+            finished_at=data.get("finished_at"),
+            decided_at=decided_at,
+        )
         return cls(
             seq=int(data["seq"]),
             participant=data.get("participant") or "",
@@ -67,7 +80,7 @@ class TransactionBranchRow:
             actual=data.get("actual"),
             attempts=int(data.get("attempts") or 0),
             voted_ms=epoch_ms(data.get("voted_at")),
-            finished_ms=epoch_ms(data.get("finished_at")),
+            finished_ms=epoch_ms(data.get("finished_at")) if is_timed else None,
             phase=data.get("phase"),
             error=redact_text(data.get("error") or ""),
             retry_ms=epoch_ms(data.get("retry_at")),
@@ -110,6 +123,23 @@ class TransactionBranchRow:
     def is_done_by_hand(self) -> bool:
         """Whether an operator ended the branch's compensation, confirm or cancel."""
         return self.phase == DONE_BY_HAND
+
+    @property
+    def finisher(self) -> Finisher | None:
+        """Who finished a block's branch outside the usual course of its commit."""
+        return Finisher.from_reason(self.reason) if self.is_of_block else None
+
+    @property
+    def uncommitted_ms(self) -> int | None:
+        """The time from the branch's prepare to its finish, if both were recorded."""
+        if self.voted_ms is None or self.finished_ms is None:
+            return None
+        return max(0, self.finished_ms - self.voted_ms)
+
+    @property
+    def is_end_known(self) -> bool:
+        """Whether `finished_ms` is the time of the finish, and not only a lower bound."""
+        return self.finished_ms is not None and self.finisher != Finisher(FinisherRole.UNKNOWN)
 
     @property
     def is_heuristic(self) -> bool:

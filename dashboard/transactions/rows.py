@@ -15,6 +15,7 @@ from django.utils.translation import gettext_lazy, pgettext_lazy
 
 from coordination import conf
 from coordination.security.redaction import MASK, redact_text
+from coordination.transactions.core.late_finishes import Finisher, FinisherRole, is_placeholder
 from coordination.translatable import Text
 
 from ..format import labels
@@ -23,7 +24,7 @@ from ..limits import IN_DOUBT_AFTER_MS
 from ..lists.filters import FilterGrammar, FilterTerm, TimeSource
 from ..lists.globs import matches_any_glob
 from .branch_rows import TransactionBranchRow
-from .summaries import summarize
+from .summaries import is_interrupted, summarize
 
 _summarize_lazily: Final = lazy(summarize, str)
 
@@ -77,15 +78,23 @@ class TransactionDisplayRow:
     heuristic: str
     branches: tuple[TransactionBranchRow, ...]
     begun_us: int
+    """0 if the first event was lost. Such a row sorts as the oldest."""
     deadline_ms: int | None
     decided_ms: int | None
     ended_ms: int | None
+    is_end_a_bound: bool
+    """Whether the transaction ended at `ended_ms` or at an unrecorded later time."""
     waits_for: str
     gap: bool
 
     @classmethod
     def from_record(cls, row: Mapping[str, Any]) -> TransactionDisplayRow:
         """Build the row from a record's columns, with datetimes or ISO 8601 strings."""
+        branches = tuple(
+            TransactionBranchRow.from_record(branch, decided_at=row["decided_at"])
+            for branch in row["branches"]
+        )
+        lacks_finish = any(each.finisher == Finisher(FinisherRole.UNKNOWN) for each in branches)
         return cls(
             gid=row["gid"],
             seq=int(row["feed_seq"]),
@@ -98,11 +107,12 @@ class TransactionDisplayRow:
             outcome=row["outcome"],
             reason=redact_text(row["reason"]),
             heuristic=row["heuristic"],
-            branches=tuple(TransactionBranchRow.from_record(branch) for branch in row["branches"]),
+            branches=branches,
             begun_us=epoch_us(row["begun_at"]) or 0,
             deadline_ms=epoch_ms(row["deadline_at"]),
             decided_ms=epoch_ms(row["decided_at"]),
             ended_ms=epoch_ms(row["ended_at"]),
+            is_end_a_bound=lacks_finish or is_placeholder(row["ended_at"], row["decided_at"]),
             waits_for=redact_text(row["waits_for"]),
             gap=bool(row["gap"]),
         )
@@ -123,9 +133,9 @@ class TransactionDisplayRow:
         return bool(self.branches) and all(branch.is_of_block for branch in self.branches)
 
     @property
-    def begun_ms(self) -> int:
-        """The start time in milliseconds."""
-        return self.begun_us // 1000
+    def begun_ms(self) -> int | None:
+        """The start time in milliseconds, or None if the first event was lost."""
+        return self.begun_us // 1000 or None
 
     @property
     def prepared_ms(self) -> int | None:
@@ -188,8 +198,10 @@ class TransactionDisplayRow:
             return TransactionDisplayState.IN_DOUBT
         return TransactionDisplayState(self.state)
 
-    def age_ms(self, now_ms: int) -> int:
-        """Return the transaction's duration, or its age if it is unfinished."""
+    def age_ms(self, now_ms: int) -> int | None:
+        """Return the transaction's duration, or its age if it is unfinished. None is unknown."""
+        if self.begun_ms is None:
+            return None
         return max(0, (now_ms if self.ended_ms is None else self.ended_ms) - self.begun_ms)
 
     def matches_term(self, term: FilterTerm, now_ms: int) -> bool:
@@ -208,7 +220,7 @@ class TransactionDisplayRow:
                     matches_any_glob(branch.participant, term.values) for branch in self.branches
                 )
             case "age":
-                return term.accepts(self.age_ms(now_ms))
+                return (age_ms := self.age_ms(now_ms)) is not None and term.accepts(age_ms)
             case _:
                 return any(value.casefold() in self.search_text for value in term.values)
 
@@ -245,6 +257,7 @@ class TransactionDisplayRow:
             "prepared": self.prepared_ms,
             "decided": self.decided_ms,
             "ended": self.ended_ms,
+            "is_end_a_bound": self.is_end_a_bound,
         }
 
     def to_detail_json(self) -> dict[str, Any]:
@@ -255,5 +268,8 @@ class TransactionDisplayRow:
             "heuristic": self.heuristic,
             "deadline": self.deadline_ms,
             "gap": self.gap,
-            "branches": [asdict(branch) for branch in self.branches],
+            "branches": [
+                asdict(branch) | {"is_end_known": branch.is_end_known} for branch in self.branches
+            ],
+            "is_interrupted": is_interrupted(self.branches),
         }

@@ -13,7 +13,10 @@ from django.utils.translation import ngettext
 
 from coordination.transactions.core import types
 from coordination.transactions.core.block_wording import in_block_terms
+from coordination.transactions.core.late_finishes import FinisherRole
 
+from ..format.humanize import span
+from ..limits import IN_DOUBT_AFTER_MS
 from .branch_rows import TransactionBranchRow
 
 _NAMED_MAX: Final = 2
@@ -39,7 +42,7 @@ class SummarizedTransaction(Protocol):
     @property
     def branches(self) -> Sequence[TransactionBranchRow]: ...
     @property
-    def begun_ms(self) -> int: ...
+    def begun_ms(self) -> int | None: ...
     @property
     def deadline_ms(self) -> int | None: ...
     @property
@@ -60,7 +63,43 @@ def summarize(row: SummarizedTransaction) -> str:
         sentences = _committed(row) if row.outcome == "committed" else _aborted(row)
     if row.ended_ms is not None and any(branch.is_done_by_hand for branch in row.branches):
         sentences.insert(0, _("Resolved by hand."))
-    return " ".join(sentences)
+    if is_interrupted(row.branches):
+        sentences.insert(0, _("Interrupted."))
+    return " ".join([*sentences, *filter(None, map(_late_finish, row.branches))])
+
+
+def is_interrupted(branches: Sequence[TransactionBranchRow]) -> bool:
+    """Return whether a block's caller has left a branch to recovery or to an operator."""
+    others = (FinisherRole.RECOVERY, FinisherRole.OPERATOR)
+    return any(branch.finisher and branch.finisher.role in others for branch in branches)
+
+
+def _late_finish(branch: TransactionBranchRow) -> str:
+    """Say how long a database stayed uncommitted and who finished it, or return ""."""
+    finisher, waited_ms = branch.finisher, branch.uncommitted_ms
+    if finisher is None:
+        return ""
+    is_notable = (waited_ms or 0) >= IN_DOUBT_AFTER_MS
+    match finisher.role:
+        case FinisherRole.RECOVERY:
+            message = _("Recovery in process {name} finished {database}.")
+        case FinisherRole.OPERATOR:
+            message = _("Operator {name} finished {database}.")
+        case FinisherRole.CALLER if is_notable:
+            message = _("Its caller, process {name}, finished {database} on a retry.")
+        case FinisherRole.UNKNOWN if is_notable:
+            message = _(
+                "{database} stayed uncommitted for at least {duration}. "
+                "Who finished it was not recorded."
+            )
+            return message.format(database=branch.name, duration=span(waited_ms or 0))
+        case _:
+            return ""
+    finished = message.format(name=finisher.name, database=branch.name)
+    if waited_ms is None:
+        return finished
+    message = _("{database} stayed uncommitted for {duration}.")
+    return f"{message.format(database=branch.name, duration=span(waited_ms))} {finished}"
 
 
 def no_voter(branches: Sequence[TransactionBranchRow]) -> TransactionBranchRow | None:
@@ -139,7 +178,7 @@ def _aborted(row: SummarizedTransaction) -> list[str]:
             reason = _clause(row.reason)
             sentences.append(_("Cause: {reason}.").format(reason=reason))
         return sentences
-    if row.deadline_ms and row.decided_ms and row.decided_ms >= row.deadline_ms:
+    if row.begun_ms and row.deadline_ms and row.decided_ms and row.decided_ms >= row.deadline_ms:
         seconds = round((row.deadline_ms - row.begun_ms) / 1000, 1)
         message = _("The deadline of {seconds} s passed before every branch had voted.")
         return [message.format(seconds=f"{seconds:g}")]

@@ -57,6 +57,7 @@ TABLE: Final = RecordTable(
         "decided_at": time_value("decided_ms"),
         "ended_at": time_value("ended_ms"),
         "duration_ms": lambda row, now: row.age_ms(now),
+        "is_end_a_bound": "is_end_a_bound",
     },
     suggestions={
         "name": "name",

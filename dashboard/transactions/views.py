@@ -81,6 +81,7 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
     has_ended = row.ended_ms is not None or (progress is not None and progress.ended)
     failures = recent_failures("transaction", gid)
     errors = _hidden_errors(row, failures)
+    violations = list_violations(ATOMICITY, gid=gid)
     return render_page(
         request,
         "transaction.html",
@@ -93,6 +94,7 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
             "events": [event.to_json() for event in events],
             "outcome": outcome,
             "errors": [[each.error or each.reason, text] for each, text in errors.items()],
+            "is_violated": bool(violations),
             "payload_chars": PAYLOAD_CHARS,
         },
         freshness=freshness,
@@ -101,7 +103,7 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
         state=row.state_at(now),
         age_ms=row.age_ms(now),
         applied=sum(branch.actual is not None for branch in row.branches),
-        violations=list_violations(ATOMICITY, gid=gid),
+        violations=violations,
         failures=failures,
         is_polled=False,
         explanation=_explanation(row, errors),
@@ -326,7 +328,7 @@ class TransactionListItem:
 
     row: TransactionDisplayRow
     state: TransactionDisplayState
-    age_ms: int
+    age_ms: int | None
     stuck: bool
 
     @classmethod
@@ -349,6 +351,7 @@ class TransactionListItem:
             "begun_ms": self.row.begun_ms,
             "age_ms": self.age_ms,
             "is_stuck": self.stuck,
+            "is_heuristic": self.state is TransactionDisplayState.HEURISTIC,
         }
 
 

@@ -76,7 +76,16 @@ class VerdictRow:
     @property
     def caption(self) -> Text:
         """How much was checked, such as "9,604 grants checked"."""
-        return format_lazy(GUARANTEES[self.name].checked(self.checked), count=number(self.checked))
+        text = GUARANTEES[self.name].checked(self.checked)
+        checked = format_lazy(text, count=number(self.checked))
+        if not self.acknowledged:
+            return checked
+        text = ngettext_lazy(
+            "{checked}, {count} violation acknowledged",
+            "{checked}, {count} violations acknowledged",
+            self.acknowledged,
+        )
+        return format_lazy(text, checked=checked, count=number(self.acknowledged))
 
     @property
     def summary(self) -> Text:
@@ -86,6 +95,9 @@ class VerdictRow:
                 "{count} violation is open.", "{count} violations are open.", self.violations
             )
             return format_lazy(text, count=number(self.violations))
+        if self.stored is VerdictState.HOLDS and self.acknowledged:
+            text = _("No open violation, {count} acknowledged.")
+            return format_lazy(text, count=number(self.acknowledged))
         if self.stored is VerdictState.HOLDS:
             sentence = GUARANTEES[self.name].holds(self.checked)
             return format_lazy(sentence, count=number(self.checked))

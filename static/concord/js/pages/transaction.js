@@ -16,10 +16,10 @@ import { setUpReveal } from "../parts/reveal.js";
 import { StatusNote, UpdatingBadge } from "../parts/status_note.js";
 import { Branches, Databases } from "../transaction/branches.js";
 import { drawBlock, layout } from "../transaction/layout.js";
-import { branchName, DONE_BY_HAND, fold, isOfBlock, locationOf, preparedSince, withAttempts } from "../transaction/reducer.js";
+import { branchName, DONE_BY_HAND, fold, isOfBlock, isUntimed, locationOf, preparedSince, withAttempts } from "../transaction/reducer.js";
 import { countedEvents, groupRetries } from "../transaction/retries.js";
 import { Scrubber } from "../transaction/scrubber.js";
-import { summarize, summarizePast, summarizeUnrecorded } from "../transaction/summary.js";
+import { summarize, summarizePast, summarizeUnrecorded, summarizeViolated } from "../transaction/summary.js";
 import { Legend, Swimlane } from "../transaction/swimlane.js";
 import { html, Icon, mount, State, stateAt, Time } from "../ui.js";
 
@@ -47,24 +47,37 @@ effect(() => {
   if (url.href !== location.href) history.replaceState(null, "", url);
 });
 
-const Pill = () => unrecorded.value ? html`<${UpdatingBadge} />`
-  : html`<span key=${state.value} class="flash"><${State} state=${state.value} extra="pill" /></span>`;
+// The audit can contradict a record that looks ordinary, as after a restore of one database.
+const isContradicted = computed(() => data.is_violated && tx.value.ended !== null && !tx.value.heuristic);
+
+function Pill() {
+  if (unrecorded.value) return html`<${UpdatingBadge} />`;
+  if (isContradicted.value) return html`<span class="st pill" data-s="bad"><${Icon} name="bolt" />${t("Atomicity violated")}</span>`;
+  return html`<span key=${state.value} class="flash"><${State} state=${state.value} extra="pill" /></span>`;
+}
 
 const Fact = ({ name, mono, hue, children }) => html`<div><dt>${name}</dt> <dd class=${mono ? "mono" : hue ?? ""}>${children}</dd></div>`;
 
 const OUTCOMES = { committed: tp("outcome", "committed"), aborted: tp("outcome", "aborted") };
 
+function elapsed({ begun, ended }) {
+  if (begun === null) return t("not recorded");
+  const ms = Math.max(0, moment.value - begun);
+  if (ended === null) return duration(ms);
+  return row.value.is_end_a_bound ? t("at least {duration}", { duration: span(ms) }) : span(ms);
+}
+
 function Facts() {
-  const { branches, version, begun, ended } = tx.value;
+  const { branches, version, begun, ended, heuristic } = tx.value;
   const outcome = tx.value.outcome ?? unrecorded.value;
   const applied = branches.filter((branch) => branch.actual !== null).length;
   return [
     html`<${Fact} name=${t("Id")} mono=${true}>${data.gid}<//>`,
     !isBlock && html`<${Fact} name=${t("Protocol")}>${row.value.protocol}<//>`,
     row.value.key && html`<${Fact} name=${t("Key")} mono=${true}>${row.value.key}<//>`,
-    html`<${Fact} name=${t("Started")}><${Time} ms=${begun} format="auto" /><//>`,
-    html`<${Fact} name=${ended === null ? t("Age") : t("Duration")}>${(ended === null ? duration : span)(Math.max(0, moment.value - (begun ?? moment.value)))}<//>`,
-    html`<${Fact} name=${t("Outcome")} hue=${outcome === "committed" ? "ok" : ""}>${OUTCOMES[outcome] ?? t("none yet")}<//>`,
+    html`<${Fact} name=${t("Started")}>${begun === null ? t("not recorded") : html`<${Time} ms=${begun} format="auto" />`}<//>`,
+    html`<${Fact} name=${ended === null ? t("Age") : t("Duration")}>${elapsed(tx.value)}<//>`,
+    html`<${Fact} name=${t("Outcome")} hue=${outcome === "committed" && !heuristic && !data.is_violated ? "ok" : ""}>${OUTCOMES[outcome] ?? t("none yet")}<//>`,
     !isBlock && html`<${Fact} name=${t("Applied")}>${t("{applied} of {total}", { applied, total: branches.length })}<//>`,
     !isBlock && html`<${Fact} name=${t("Node")} mono=${true}>${row.value.node}<//>`,
     !isBlock && html`<${Fact} name=${t("Version")} mono=${true}>${version}<//>`,
@@ -76,7 +89,8 @@ const withErrors = (each) => ({ ...each, summary: data.errors.reduce((text, [hid
 
 function Summary() {
   if (unrecorded.value) return html`<${StatusNote} summary=${summarizeUnrecorded(unrecorded.value)} final=${true} />`;
-  const summary = live.value ? summarize(withErrors(row.value), tx.value, state.value, moment.value)
+  if (isContradicted.value) return html`<${StatusNote} summary=${summarizeViolated(tx.value.outcome)} final=${true} />`;
+  const summary = live.value ? summarize(withErrors(row.value), tx.value, state.value, moment.value, events.value[0]?.actor)
     : summarizePast(tx.value, state.value, { place: shown.value.length, count: events.value.length, at: moment.value });
   return html`<${StatusNote} summary=${summary} final=${!live.value || tx.value.ended !== null} />`;
 }
@@ -88,7 +102,7 @@ const ByHandNotes = () => shown.value.filter((event) => event.data?.action === D
 
 function Timeline() {
   if (width.value === 0 || shown.value.length === 0) return html`<div class="timeline-space"></div>`;
-  const picture = layout(shown.value, width.value - (innerWidth <= 640 ? 108 : 148), live.value ? moment.value : null, isBlock ? drawBlock : undefined);
+  const picture = layout(shown.value, width.value - (innerWidth <= 640 ? 108 : 148), live.value ? moment.value : null, isBlock ? drawBlock(row.value.branches) : undefined);
   return html`<${Swimlane} picture=${picture} nowLabel=${dataStale.value ? t("stale") : t("now")} />`;
 }
 
@@ -114,6 +128,12 @@ const Results = () => results.value.map(({ branch, value, error }, i) => (error
   ? html`<details key=${branch.seq}><summary>${branch.seq} <span class="mono">${branch.participant}</span><small>${t("could not be stored")}</small></summary><p class="dim pad">${error}</p></details>`
   : html`<${BranchValue} key=${branch.seq} branch=${branch} value=${value} open=${i < 2} />`));
 
+// Return whether the event's stored time is only the earliest at which it can have happened.
+function isTimeABound({ kind, data: { seq } = {} }) {
+  if (kind === "transaction.ended") return row.value.is_end_a_bound;
+  return kind === "branch.finished" && isUntimed(row.value.branches, seq);
+}
+
 // One event, or the repeated attempts of one request with the latest error and their number.
 function LogRow({ group, branch }) {
   const counted = countedEvents(group);
@@ -126,7 +146,8 @@ function LogRow({ group, branch }) {
   const tense = group[0].v > selected ? "later" : "";
   const time = html`<${Time} ms=${event.at} />`;
   return html`<li class=${isSelected ? "at" : tense} data-s=${hue}>
-    <${Time} ms=${group[0].at} format="ms" /><span class="who" title=${[source, event.actor].filter(Boolean).join(", ")}>${source}</span>
+    ${isTimeABound(event) ? html`<time>${t("not recorded")}</time>` : html`<${Time} ms=${group[0].at} format="ms" />`}
+    <span class="who" title=${[source, event.actor].filter(Boolean).join(", ")}>${source}</span>
     <span class="what"><${Icon} name=${icon} />${text}${counted.length > 1 && html` <b class="repeats">${t("{count} times, last at {time}", { count: number(counted.length), time })}</b>`}</span></li>`;
 }
 
@@ -147,7 +168,7 @@ mount("facts", Facts);
 mount("sentence", Summary);
 mount("by-hand-notes", ByHandNotes);
 mount("timeline", TimelineCard);
-mount("branches", () => html`<${isBlock ? Databases : Branches} tx=${tx.value} events=${withAttempts(shown.value)} />`);
+mount("branches", () => html`<${isBlock ? Databases : Branches} tx=${tx.value} events=${withAttempts(shown.value)} records=${row.value.branches} />`);
 if (!isBlock) {
   mount("payload", Payload);
   mount("results", Results);

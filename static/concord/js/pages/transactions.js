@@ -15,12 +15,13 @@ function before(a, b) {
 
 function derive(row) {
   const moment = row.ended ?? dataNow();
-  const begun = Math.floor(row.begun);
+  const begun = Math.floor(row.begun) || null; // 0 if its first event was lost
   return {
     url: transactionUrl(row.gid),
     state: row.ended === null ? stateAt(row, moment) : row.state,
     begun_ms: begun,
-    age_ms: moment - begun,
+    age_ms: begun === null ? null : moment - begun,
+    is_heuristic: row.state === "heuristic",
     is_stuck: row.stuck_at !== null && moment >= row.stuck_at,
   };
 }

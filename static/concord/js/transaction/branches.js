@@ -1,7 +1,7 @@
 // The table of a transaction's branches.
 import { t, tp } from "../i18n.js";
 import { html, Icon, Time } from "../ui.js";
-import { branchName, DONE_BY_HAND, inBlockTerms, locationOf, wasNeverRequested, wasSkipped } from "./reducer.js";
+import { branchName, DONE_BY_HAND, inBlockTerms, isUntimed, locationOf, wasNeverRequested, wasSkipped } from "./reducer.js";
 
 // [icon, hue, label]
 const VOTES = {
@@ -62,11 +62,14 @@ export const Branches = ({ tx, events }) => html`<table class="t ph2 branches"><
   <th scope="col">${t("State")}</th><th scope="col">${t("Since")}</th><th scope="col" class="r">${t("Tries")}</th></tr></thead>
   <tbody>${tx.branches.map((branch) => html`<${Branch} key=${branch.seq} branch=${branch} outcome=${tx.outcome} tries=${triesOf(branch, events)} />`)}</tbody></table>`;
 
-function Database({ branch }) {
+function Database({ branch, records }) {
   const state = RESULTS[branch.actual] ?? (branch.error ? ["cut", "wait", t("Failing")] : ["glass", "wait", t("Pending")]);
-  return html`<tr><td class="pm main cut mono">${branchName(branch)}</td><td class="ps"><${Badge} style=${state} title=${branch.error || branch.reason} /></td></tr>`;
+  const isUnknown = branch.actual !== null && isUntimed(records, branch.seq);
+  return html`<tr><td class="pm main cut mono">${branchName(branch)}</td><td class="ps"><${Badge} style=${state} title=${branch.error || branch.reason} /></td>
+    <td class="pa">${isUnknown ? html`<span class="dim">${t("not recorded")}</span>` : html`<span class="mono"><${Time} ms=${branch.finished} format="ms" /></span>`}</td></tr>`;
 }
 
 // The same table for an `atomic()` block, whose branches are its databases.
-export const Databases = ({ tx }) => html`<table class="t ph2"><thead><tr><th scope="col">${t("Database")}</th><th scope="col">${t("State")}</th></tr></thead>
-  <tbody>${tx.branches.map((branch) => html`<${Database} key=${branch.seq} branch=${branch} />`)}</tbody></table>`;
+export const Databases = ({ tx, records }) => html`<table class="t ph2"><thead><tr><th scope="col">${t("Database")}</th><th scope="col">${t("State")}</th>
+  <th scope="col">${t("Since")}</th></tr></thead>
+  <tbody>${tx.branches.map((branch) => html`<${Database} key=${branch.seq} branch=${branch} records=${records} />`)}</tbody></table>`;

@@ -3,11 +3,11 @@ import { span } from "../format.js";
 import { t, tp } from "../i18n.js";
 import { describeEvent } from "../parts/events.js";
 import { axis, letters, pieces, LabelSpace, ticks } from "./axis.js";
-import { branchName, fold, isOfBlock, locationOf, preparedSince, wasNeverRequested, wasSkipped, withAttempts } from "./reducer.js";
+import { branchName, fold, isOfBlock, isUntimed, locationOf, preparedSince, wasNeverRequested, wasSkipped, withAttempts } from "./reducer.js";
 import { thinRetries } from "./retries.js";
 
 export const LANE = 52, HEAD = 28, BAR = 20;
-const TAIL_ENDED = 132, TAIL_LIVE = 30, LABEL = 6.6, ICON = 26, IN_DOUBT_MS = 1000;
+const TAIL_ENDED = 132, TAIL_LIVE = 30, UNTIMED = 20, LABEL = 6.6, ICON = 26, IN_DOUBT_MS = 1000;
 
 // A result's hue, icon and labels, from the longest to the shortest.
 const ENDS = {
@@ -61,8 +61,9 @@ function drawProtocol(picture, tx, { place, moment, events }) {
   tx.branches.forEach((branch, i) => drawBranch(picture, tx, branch, i + 2, { place, moment, events: eventsOf(branch) }));
 }
 
-// Draw the commit of an `atomic()` block: a lane for each database, and no messages.
-export function drawBlock(picture, tx, { place }) {
+// Return a function that draws the commit of an `atomic()` block: a lane for each database, and no
+// messages. `records` are the branches of the transaction's row.
+export const drawBlock = (records) => (picture, tx, { place }) => {
   picture.lanes = tx.branches.map(laneOf);
   tx.branches.forEach((branch, lane) => {
     const begun = place.x(tx.begun);
@@ -70,9 +71,18 @@ export function drawBlock(picture, tx, { place }) {
     const ready = branch.vote === "yes" ? place.x(branch.voted) : finished;
     if (ready > begun) addBar(picture, lane, begun, ready, "busy", "busy", t("committing"));
     if (finished > ready) addBar(picture, lane, ready, finished, "wait", "lock", t("ready to commit"));
-    if (branch.actual !== null) addBar(picture, lane, finished, picture.edge, ...ENDS[branch.actual]);
+    if (branch.actual === null) return;
+    const [hue, icon, ...labels] = ENDS[branch.actual];
+    if (!isUntimed(records, branch.seq)) {
+      addBar(picture, lane, finished, picture.edge, hue, icon, ...labels);
+      return;
+    }
+    // The result begins after the last recorded time, at no point of the axis.
+    const known = place.last + UNTIMED;
+    addBar(picture, lane, finished, known, "unknown", "unknown", t("time not recorded"));
+    addBar(picture, lane, known, picture.edge, hue, icon, ...labels);
   });
-}
+};
 
 // Add a bar with the first of `labels` that fits into its widest visible part.
 export function addBar(picture, lane, from, to, hue, icon, ...labels) {

@@ -34,6 +34,10 @@ const BLOCK_PARTICIPANT = "concord.atomic:";
 export const isOfBlock = (branch) => branch.participant.startsWith(BLOCK_PARTICIPANT);
 export const branchName = (branch) => branch.participant.replace(BLOCK_PARTICIPANT, "");
 
+// Return whether a branch has finished at a time that was not recorded. `records` are the branches
+// of the transaction's row.
+export const isUntimed = (records, seq) => records.some((record) => record.seq === seq && record.actual !== null && !record.is_end_known);
+
 // Reword a stored reason. Mirrors `in_block_terms()`.
 export const inBlockTerms = (text) => text
   .replace(/concord\.atomic:(\S+) (?:had )?voted no\b/g, "$1 could not commit")

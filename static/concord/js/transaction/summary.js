@@ -38,9 +38,19 @@ function endedDetail({ begun, decided, ended }) {
     { deciding: between(begun, decided), finishing: between(decided, ended) });
 }
 
-// Return [icon, hue, headline, explanation] for the latest state.
-export function summarize(row, tx, state, now) {
-  if (tx.ended !== null) return [...styleOf(state), row.summary, row.is_block ? "" : endedDetail(tx)];
+// No process can record its own crash. The evidence is that another one had to finish the commit.
+function summarizeBlock(row, state, caller) {
+  if (!row.is_interrupted) return [...styleOf(state), row.summary, ""];
+  // An abort that recovery has written does not know the caller.
+  const detail = row.outcome === "committed" && caller
+    ? t("Its caller, process {caller}, crashed, stalled or lost a connection between the commits of its databases. Until the last one was finished, readers could see only a part of the writes.", { caller })
+    : t("Its caller crashed, stalled or lost a connection in the middle of the commit.");
+  return [...(state === "heuristic" ? styleOf(state) : ["cut", "wait"]), row.summary, detail];
+}
+
+// Return [icon, hue, headline, explanation] for the latest state. `caller` wrote the first event.
+export function summarize(row, tx, state, now, caller) {
+  if (tx.ended !== null) return row.is_block ? summarizeBlock(row, state, caller) : [...styleOf(state), row.summary, endedDetail(tx)];
   const detail = tx.outcome === null ? undecidedDetail(tx, now) : decidedDetail(tx, now);
   if (row.stuck_at === null || now < row.stuck_at) return [...styleOf(state), row.summary, detail];
   const stuck = t("Stuck for {duration}.", { duration: duration(now - (row.decided ?? row.begun)) });
@@ -62,6 +72,12 @@ function nextStep({ ended, outcome, branches }) {
 // Return the summary after event number `place` of `count`, for replaying the history.
 export const summarizePast = (tx, state, { place, count, at }) =>
   [...styleOf(state), nextStep(tx), t("As of event {place} of {count}, {time}.", { place, count, time: exactTime(at) })];
+
+// Return the summary of a finished transaction against which the audit has found evidence.
+export const summarizeViolated = (outcome) => [
+  "bolt", "bad", outcome === "committed" ? t("The decision is commit.") : t("The decision is abort."),
+  t("The audit found a violation of atomicity. The timeline and the states below show what was recorded before that."),
+];
 
 // Return the summary of an outcome that the coordinator has and the observer has not recorded yet.
 export const summarizeUnrecorded = (outcome) => [

@@ -109,7 +109,7 @@ def test_the_reducer_agrees_with_the_projection_at_every_event(web: Web, open_ta
             assert state["version"] == row["version"]
             for ours, theirs in zip(state["branches"], row["branches"], strict=True):
                 assert {key: ours[key] for key in BRANCH} == {key: theirs[key] for key in BRANCH}
-                expected = TransactionBranchRow.from_record(theirs)
+                expected = TransactionBranchRow.from_record(theirs, decided_at=row["decided_at"])
                 assert (ours["voted"], ours["finished"], ours["phase"]) == (
                     expected.voted_ms,
                     expected.finished_ms,

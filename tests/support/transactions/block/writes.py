@@ -16,6 +16,7 @@ from tests.support.observing.till import till
 from tests.support.transactions import broker
 from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import ALIASES, amount, execute, prepared
+from tests.support.waiting import until
 
 #: A block names the first database of a pair, which commits last if it can prepare.
 PAIRS = {
@@ -121,8 +122,14 @@ def visible(*aliases):
 
 def assert_audited():
     """Assert that every transaction has ended, and that the auditor finds them atomic."""
-    assert not recorded().filter(ended_at=None).exists()
-    assert not any(CommitRecord.objects.using(using).exists() for using in ALIASES)
+
+    def is_imported():
+        assert not recorded().filter(ended_at=None).exists()
+        # The note of an abort that left no record stays until it is pruned.
+        records = CommitRecord.objects.filter(pk__startswith="cc:")
+        return not any(records.using(using).exists() for using in ALIASES)
+
+    until(is_imported)  # the import waits for the open note of a killed recovery
     assert not any(map(prepared, ALIASES))
     auditor = AtomicityAuditor("default", node=conf.current().node)
     while auditor.step():

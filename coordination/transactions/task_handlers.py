@@ -183,7 +183,7 @@ def cancel_transaction(
     action, actor = Action.RESOLVE_TRANSACTION, callers.signer()
     with intervention(action, object="transaction", name=gid, actor=actor, reason=reason) as record:
         callers.require_action(action)
-        status = _cancel(gid, commit, f"{OPERATOR_REASON}{actor}: {reason}")
+        status = _cancel(gid, commit, f"{OPERATOR_REASON}{actor}: {reason}", actor=actor)
         record.after = {"outcome": status.outcome}
         record.counts = ActionCounts(changed=int(status.decided_now))
         if status.outcome is Outcome.COMMITTED:
@@ -191,9 +191,11 @@ def cancel_transaction(
     return _status_response(gid, status)
 
 
-def _cancel(gid: str, commit: LiveCommit | None, reason: str) -> TransactionStatus:
+def _cancel(
+    gid: str, commit: LiveCommit | None, reason: str, *, actor: str = ""
+) -> TransactionStatus:
     if commit is not None:
-        return interventions.decide(commit, Outcome.ABORTED, reason=reason)
+        return interventions.decide(commit, Outcome.ABORTED, reason=reason, actor=actor)
     status = action_runner.cancel(gid, reason=reason) if is_gid(gid) else None
     return _require_known(gid, status)
 

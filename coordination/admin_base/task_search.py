@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
 from typing import Final
 
@@ -23,7 +23,33 @@ ARGUMENTS_MAX: Final = 100_000
 """The number of tasks that one search examines, however wide its window is."""
 TOTAL_CHARS_MAX: Final = 40_000_000
 BATCH: Final = 900
+ARGUMENTS_KEY: Final = "args"
+"""The filter key that searches only the arguments."""
 _ID_PART_CHARS_MIN: Final = 8
+
+
+@dataclass(frozen=True, slots=True)
+class TextCondition:
+    """A text that a task's id, name, error or masked arguments must contain, or must not."""
+
+    text: str
+    _: KW_ONLY
+    negated: bool = False
+    in_arguments: bool = False
+    """Whether only the arguments are searched."""
+
+    @property
+    def may_be_part_of_id(self) -> bool:
+        """Whether the text is long enough to match a part of an id, and not only a whole one.
+
+        `4711` is in many a random id, and `4` is the start of every sixteenth.
+        """
+        return len(self.text) >= _ID_PART_CHARS_MIN
+
+
+def wanted_ids(conditions: Sequence[TextCondition]) -> list[str]:
+    """Return the texts that may be the whole id of a wanted task."""
+    return [each.text for each in conditions if not (each.negated or each.in_arguments)]
 
 
 @dataclass(slots=True)
@@ -66,11 +92,10 @@ class TaskSearchResult:
 
 
 class TaskSearch:
-    """Collects the tasks that have every wanted text and no unwanted one."""
+    """Collects the tasks that meet every condition."""
 
-    def __init__(self, wanted: Sequence[str], unwanted: Sequence[str] = ()) -> None:
-        self._required = [_SearchText(text) for text in wanted]
-        self._forbidden = [_SearchText(text) for text in unwanted]
+    def __init__(self, conditions: Sequence[TextCondition]) -> None:
+        self._texts = [_SearchText(each) for each in conditions]
         self._chars = 0
         self.result = TaskSearchResult()
 
@@ -90,32 +115,39 @@ class TaskSearch:
         """
         self.result.unreadable += line is None
         self._chars += chars
-        content = f"{name}\n{line or ''}".casefold()
-        has_all = all(text.is_in(task_id, content) for text in self._required)
-        if has_all and not any(text.is_in(task_id, content) for text in self._forbidden):
+        folded_name = name.casefold()
+        arguments = (line or "").casefold()
+        if all(text.accepts(task_id, folded_name, arguments) for text in self._texts):
             self.result.ids.append(key)
 
 
-def may_be_inside_id(text: str) -> bool:
-    """Return whether a text may match beyond an id's start. `4711` is in many a random id."""
-    return len(text) >= _ID_PART_CHARS_MIN
-
-
-def admin_search_texts(query: str) -> list[str]:
+def admin_search_conditions(query: str) -> list[TextCondition]:
     """Split the content of the admin's search box."""
-    return [word.strip('"') for word in smart_split(storable(query))]
+    conditions = []
+    for word in smart_split(storable(query)):
+        text = word.removeprefix(f"{ARGUMENTS_KEY}:").strip('"')
+        if text and word.startswith(f"{ARGUMENTS_KEY}:"):
+            conditions.append(TextCondition(text, in_arguments=True))
+        else:
+            conditions.append(TextCondition(word.strip('"')))
+    return conditions
 
 
 class _SearchText:
-    def __init__(self, text: str) -> None:
-        self._typed = text
-        self._folded = text.casefold()
+    def __init__(self, condition: TextCondition) -> None:
+        self._condition = condition
+        self._folded = condition.text.casefold()
         self._escaped = json.dumps(self._folded, ensure_ascii=False)[1:-1]
-        self._may_be_inside_id = may_be_inside_id(text)
 
-    def is_in(self, task_id: str, content: str) -> bool:
-        if self._may_be_inside_id and self._typed in task_id:
-            return True
-        return (
-            task_id.startswith(self._typed) or self._folded in content or self._escaped in content
-        )
+    def accepts(self, task_id: str, name: str, arguments: str) -> bool:
+        is_found = self._is_in(arguments)
+        if not (is_found or self._condition.in_arguments):
+            is_found = self._is_in(name) or self._matches_id(task_id)
+        return is_found != self._condition.negated
+
+    def _is_in(self, content: str) -> bool:
+        return self._folded in content or self._escaped in content
+
+    def _matches_id(self, task_id: str) -> bool:
+        typed = self._condition.text
+        return typed in task_id if self._condition.may_be_part_of_id else typed == task_id

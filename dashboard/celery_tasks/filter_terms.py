@@ -20,7 +20,7 @@ STATES: Final = tuple(map(str, FILTER_LABELS))
 NAME_COLUMNS: Final = {"task": "task", "queue_name": "queue", "error": "error"}
 """The column of each filter key that takes patterns and suggests values."""
 GRAMMAR: Final = FilterGrammar(
-    keys=("state", "task", "id", "queue_name", "error", "is", "sent_since", "window"),
+    keys=("state", "task", "id", "args", "queue_name", "error", "is", "sent_since", "window"),
     choices={"state": STATES, "is": ("resent",)},
     labels={"state": FILTER_LABELS},
     aliases={"status": "state", "queue": "queue_name"},
@@ -34,14 +34,13 @@ def to_message_filter(row_filter: RowFilter, using: str) -> CeleryFilter:
     terms = row_filter.conditions
     ids = [term.values for term in terms if term.key == "id" and not term.negated]
     return CeleryFilter(
-        rows=messages(using).filter(*(_condition(term) for term in terms if term.key != "text")),
+        rows=messages(using).filter(*(_condition(term) for term in terms if not term.is_search)),
         window=row_filter.window,
         period=Q(*(_condition(term) for term in terms if term.time)),
         states=_named_states(row_filter),
         task_ids=[task_id for values in ids for task_id in values],
         only_repeated=any(term.key == "is" and not term.negated for term in terms),
-        wanted=row_filter.texts,
-        unwanted=[term.values[0] for term in terms if term.key == "text" and term.negated],
+        texts=row_filter.searches,
     )
 
 

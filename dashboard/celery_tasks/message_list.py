@@ -21,7 +21,7 @@ from .filter_terms import GRAMMAR, NAME_COLUMNS
 from .rows import CeleryMessageRow, badge
 from .table import CeleryTable
 
-_FACETS: Final = Facets(
+FACETS: Final = Facets(
     items=[
         Facet(
             key=state,
@@ -61,7 +61,7 @@ def list_page(*, is_export: bool) -> ListPage[Any, Any]:
         queries=table.newest_first(),
         table=table,
         make_item=CeleryListItem,
-        facets=_FACETS,
+        facets=FACETS,
         summarize=lambda address: _omissions(table, address.row_filter),
     )
 
@@ -81,7 +81,7 @@ def first_rows(
     """Return the newest matching rows, and whether more follow. Raises QueryTimeoutError."""
     newest = _table(is_export=False).newest_first()
     read = partial(newest.first, row_filter, now_ms=now_ms, limit=limit)
-    if any(term.key == "text" for term in row_filter.terms):  # a search may take seconds
+    if row_filter.searches:  # a search may take seconds
         return read_shared(("celery-tasks", str(row_filter), limit), read)
     return read()
 

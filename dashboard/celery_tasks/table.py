@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cache, partial
 from typing import Final, Self
 
 from django.db.models import QuerySet
@@ -29,9 +29,10 @@ from ..limits import COUNT_MAX
 from ..lists.conditions import time_at
 from ..lists.filters import FilterError, RowFilter
 from ..lists.pagination import ListQueries, seek
+from ..lists.quick_filters import Facets
 from ..lists.sorting import SortOrder
 from ..lists.tables import SUGGESTED_VALUES, RecordTable
-from .filter_terms import NAME_COLUMNS, to_message_filter
+from .filter_terms import NAME_COLUMNS, STATES, to_message_filter
 from .rows import CeleryMessageRow
 
 _ARGUMENT_CHARS: Final = 200
@@ -112,6 +113,19 @@ class CeleryTable(RecordTable[CeleryMessageRow]):
         if not starts:
             return Coverage()
         return replace(Coverage(), window=row_filter.window, start=time_at(us=max(starts)))
+
+    def count_facets(self, facets: Facets, row_filter: RowFilter, now_ms: int) -> dict[str, int]:
+        @cache
+        def of_every_state(using: str) -> CeleryFilter:
+            # The tab of a state reaches older rows of that state than the whole list does.
+            chosen = self._filter(using, row_filter)
+            return replace(chosen, states=STATES) if chosen.coverage.is_partial else chosen
+
+        found = read_each(lambda using: of_every_state(using).count_by_state(STATES)).found
+        search = combined_search(map(of_every_state, found))
+        if search and search.cutoff:
+            return {}
+        return {state: sum(counts[state] for counts in found.values()) for state in STATES}
 
     def search(self, row_filter: RowFilter) -> TaskSearchResult | None:
         """Return what the search for the filter's text has left out, if it has any text."""

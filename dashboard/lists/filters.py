@@ -2,15 +2,16 @@
 
 Terms are combined with AND, commas in a value mean OR, and a leading minus means NOT. Each list has
 its own `FilterGrammar`. A `RowFilter` can test rows in memory (`matches()`), and each list's
-`queries` module translates it to SQL. A word such as `file:1` must be quoted unless it starts with
-one of the list's keys. As plain text, `-queu:bulk` would match every row, and a bulk action would
-take them all.
+`queries` module translates it to SQL. A word such as `file:1` is plain text unless it starts with
+one of the list's keys. If it is negated, it must be quoted: as plain text, the typo `-queu:bulk`
+would match every row, and a bulk action would take them all.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, tzinfo
 from difflib import get_close_matches
@@ -19,6 +20,7 @@ from typing import Final, Protocol
 from django.utils import translation
 from django.utils.translation import gettext as _
 
+from coordination.admin_base.task_search import ARGUMENTS_KEY, TextCondition
 from coordination.admin_base.windows import WINDOW_KEY, RowWindow
 from coordination.translatable import Text
 
@@ -49,7 +51,7 @@ class FilterError(ValueError):
 
 
 class UnknownKeyError(FilterError):
-    """A term starts with a key that the list does not have."""
+    """A negated term starts with a key that the list does not have."""
 
     def __init__(self, message: str, *, as_text: RowFilter) -> None:
         super().__init__(message)
@@ -137,6 +139,11 @@ class FilterTerm:
             value = f'"{value}"'
         return f"{sign}{value}" if self.key == "text" else f"{sign}{self.key}:{value}"
 
+    @property
+    def is_search(self) -> bool:
+        """Whether the term is plain text, or text in a task's arguments."""
+        return self.key in {"text", ARGUMENTS_KEY}
+
     def accepts(self, amount: int) -> bool:
         """Return whether `amount` satisfies the term's comparison."""
         return amount > self.amount if self.above else amount < self.amount
@@ -188,6 +195,15 @@ class RowFilter:
         return [term.values[0] for term in self.terms if term.key == "text" and not term.negated]
 
     @property
+    def searches(self) -> list[TextCondition]:
+        """The conditions for which a list of tasks must read their arguments."""
+        return [
+            TextCondition(term.values[0], negated=term.negated, in_arguments=term.key != "text")
+            for term in self.terms
+            if term.is_search
+        ]
+
+    @property
     def window(self) -> RowWindow:
         """The window that the last `window:` term asks for, or else the default one."""
         sizes = [term.values[0] for term in self.terms if term.key == WINDOW_KEY]
@@ -231,7 +247,7 @@ def parse_filter(text: str, grammar: FilterGrammar, zone: tzinfo = UTC) -> RowFi
     Raises:
         FilterError: The text has an invalid value, an unclosed quote, or too many characters or
             terms.
-        UnknownKeyError: The text has a key that the list lacks.
+        UnknownKeyError: A negated term has a key that the list lacks.
     """
     if len(text) > FILTER_CHARS:
         message = _("The filter has {count} characters; the maximum is {maximum}.")
@@ -247,7 +263,7 @@ def parse_filter(text: str, grammar: FilterGrammar, zone: tzinfo = UTC) -> RowFi
     while text:
         negated = text.startswith("-") and text[1:2].strip() != ""
         text = text[negated:]
-        if (prefix := _KEY.match(text)) and not grammar.key_for(prefix[1]):
+        if negated and (prefix := _KEY.match(text)) and not grammar.key_for(prefix[1]):
             unknown_keys.append(prefix[1])
         term, text = _read_term(text, grammar, context)
         if term.key == WINDOW_KEY and negated:
@@ -275,14 +291,18 @@ def alternatives(row_filter: RowFilter, grammar: FilterGrammar) -> list[RowFilte
     """Return alternative filters to suggest when no row matches.
 
     Each one treats a `key:value` term as plain text, because `store:5` may be an object's name. A
-    task's name is more likely to lack its module.
+    task's name is more likely to lack its module. Plain text such as `stat:held` may be a typo.
     """
     found = []
-    validated = {WINDOW_KEY, *_AMOUNTS, *TIME_KEYS}
+    validated = {WINDOW_KEY, ARGUMENTS_KEY, *_AMOUNTS, *TIME_KEYS}
     validated.update(grammar.counts, grammar.starts, grammar.choices)
     for index, term in enumerate(row_filter.terms):
-        if term.key not in {"text", "name", *validated}:
-            terms = list(row_filter.terms)
+        terms = list(row_filter.terms)
+        is_wanted_text = term.key == "text" and not term.negated
+        if is_wanted_text and (corrected := _with_corrected_key(term.values[0], grammar)):
+            terms[index] = corrected
+            found.append(RowFilter(terms=tuple(terms)))
+        elif term.key not in {"text", "name", *validated}:
             if term.key == "task" and "*" not in "".join(term.values):
                 terms[index] = replace(term, values=tuple(f"*{name}*" for name in term.values))
             else:
@@ -292,11 +312,26 @@ def alternatives(row_filter: RowFilter, grammar: FilterGrammar) -> list[RowFilte
     return found
 
 
+def _with_corrected_key(text: str, grammar: FilterGrammar) -> FilterTerm | None:
+    """Return the term that plain text such as `stat:held` would be without its typo, if any."""
+    if (prefix := _KEY.match(text)) and (key := _similar_key(prefix[1], grammar)):
+        with suppress(FilterError):
+            match parse_filter(f"{key}:{text[prefix.end() :]}", grammar).terms:
+                # A time of day would need the viewer's zone.
+                case [term] if term.relative or term.key not in (*TIME_KEYS, *grammar.starts):
+                    return term
+    return None
+
+
+def _similar_key(word: str, grammar: FilterGrammar) -> str | None:
+    names = [*grammar.all_keys, *grammar.aliases]
+    return next(iter(get_close_matches(word.lower(), names, n=1, cutoff=_TYPO_SIMILARITY)), None)
+
+
 def _describe_unknown_key(word: str, grammar: FilterGrammar) -> str:
     sentences = [_("Unknown filter key “{key}:”.").format(key=word)]
-    names = [*grammar.all_keys, *grammar.aliases]
-    if close := get_close_matches(word.lower(), names, n=1, cutoff=_TYPO_SIMILARITY):
-        sentences.append(_("Did you mean “{known}”?").format(known=close[0]))
+    if similar := _similar_key(word, grammar):
+        sentences.append(_("Did you mean “{known}”?").format(known=similar))
     keys = ", ".join("/".join(grammar.names_of(key)) for key in grammar.all_keys)
     sentences.append(_("The keys of this list are: {keys}.").format(keys=keys))
     sentences.append(_("To search for text that contains a colon, put it in quotation marks."))
@@ -341,6 +376,8 @@ def _keyed_term(key: str, value: str, grammar: FilterGrammar, context: TimeConte
     values = tuple(part.strip() for part in re.split(separator, value) if part.strip())
     if not values:
         raise FilterError(_("“{key}:” needs a value.").format(key=key))
+    if key == ARGUMENTS_KEY:  # Commas separate arguments too, so they are part of the text.
+        return FilterTerm(key=key, values=(value,))
     if key in TIME_KEYS:
         return replace(_time_term(key, value, context), time=grammar.time)
     if key in grammar.starts:

@@ -33,6 +33,10 @@ class Facet:
     counts the same rows.
     """
 
+    def narrow(self, row_filter: RowFilter) -> RowFilter:
+        """Return `row_filter` with this quick filter's term."""
+        return RowFilter(terms=(self.term, *row_filter.terms))
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facets:
@@ -49,15 +53,19 @@ class Facets:
         """
         return [facet.key for facet in self.items if facet.overlapping]
 
+    def shared_filter(self, row_filter: RowFilter) -> RowFilter:
+        """Return the part of a filter that stays when another quick filter is chosen."""
+        keys = {facet.term.key for facet in self.items}
+        return RowFilter(terms=tuple(term for term in row_filter.terms if term.key not in keys))
+
     def to_context(
         self, row_filter: RowFilter, counts: Mapping[str, int], build_url: UrlBuilder
     ) -> list[dict[str, Any]]:
         """Return the template data of the "All" link, followed by that of each quick filter."""
         if not self.items:
             return []
-        keys = {facet.term.key for facet in self.items}
-        selected = tuple(term for term in row_filter.terms if term.key in keys)
-        other_terms = tuple(term for term in row_filter.terms if term.key not in keys)
+        shared = self.shared_filter(row_filter)
+        selected = [term for term in row_filter.terms if term not in shared.terms]
         total = sum(count for key, count in counts.items() if key not in self.overlapping)
         links = [
             {
@@ -66,7 +74,7 @@ class Facets:
                 "icon": "",
                 "count": self._format_count(total) if counts else "",
                 "current": not selected,
-                "address": build_url(RowFilter(terms=other_terms)),
+                "address": build_url(shared),
             }
         ]
         links += (
@@ -76,7 +84,7 @@ class Facets:
                 "icon": facet.icon,
                 "count": self._format_count(counts[facet.key]) if facet.key in counts else "",
                 "current": [*map(str, selected)] == [str(facet.term)],
-                "address": build_url(RowFilter(terms=(facet.term, *other_terms))),
+                "address": build_url(facet.narrow(shared)),
             }
             for facet in self.items
         )

@@ -17,9 +17,11 @@ from django.db.models import QuerySet
 from coordination.admin_base.windows import Coverage, RowWindow
 
 from ..database import query_timeout
+from ..limits import COUNT_MAX
 from .export import ExportValue
-from .filters import RowFilter
+from .filters import FilterTerm, RowFilter
 from .pagination import ListQueries, columns, scan
+from .quick_filters import Facets
 from .sorting import SORT_VALUE, SortColumn, SortOrder, ValueCursor, sorted_parts
 from .windows import ListWindow
 
@@ -55,6 +57,8 @@ class RecordTable[Row]:
     """
     window: ListWindow | None = None
     """Bounds the searches and sorts of a table that grows. The grammar needs the key `window`."""
+    is_preselection: Callable[[FilterTerm], bool] = lambda term: term.is_search
+    """Returns whether `records` may also have rows that do not match a term."""
     sorts: Sequence[SortColumn] = ()
     exports: Mapping[str, ExportValue] = field(default_factory=dict)
     suggestions: Mapping[str, str | Callable[[Row], Iterable[str]]] = field(default_factory=dict)
@@ -78,6 +82,16 @@ class RecordTable[Row]:
             return Coverage()
         with query_timeout() as using:
             return self.window.cover(using, row_filter, now_ms, order)
+
+    def count_facets(self, facets: Facets, row_filter: RowFilter, now_ms: int) -> dict[str, int]:
+        """Count the rows that each quick filter would list together with `row_filter`.
+
+        The result is empty if the counts are unknown. May raise QueryTimeoutError.
+        """
+        return {
+            facet.key: self._count(facet.narrow(row_filter), now_ms, facets.count_max)
+            for facet in facets.items
+        }
 
     def rows_by_id(self, ids: Sequence[str], now_ms: int) -> Sequence[Row]:
         """Return the rows with these primary keys, in the given order. Unknown ids are skipped."""
@@ -116,6 +130,18 @@ class RecordTable[Row]:
         found = [value for value in values if value and text in value.casefold()]
         found.sort(key=lambda value: (not value.casefold().startswith(text), value))
         return found[:SUGGESTED_VALUES]
+
+    def _count(self, row_filter: RowFilter, now_ms: int, count_max: int | None) -> int:
+        limit = None if count_max is None else count_max + 1
+        coverage = self.coverage(row_filter, None, now_ms)
+        with query_timeout() as using:
+            records = self.records(using, row_filter, now_ms).filter(coverage.condition).order_by()
+            if not any(map(self.is_preselection, row_filter.conditions)):
+                return records.values("pk")[:limit].count()
+            # The database compares unmasked text, so its count would let a viewer guess a secret.
+            rows = map(self.to_row, scan(records.values(*self._fields(records)), COUNT_MAX + 1))
+            matching = (row for row in rows if _matches(row, row_filter, now_ms))
+            return sum(1 for _row in islice(matching, limit))
 
     def _read(
         self,

@@ -91,11 +91,6 @@ class ListPage[Row, Cursor]:
     make_item: Callable[[Row, int], object] = PlainListItem
     """Builds the template data of a row, given the current time."""
     facets: Facets = _NO_FACETS
-    counts: Callable[[int], dict[str, int]] | None = None
-    """Returns the row count of each quick filter, given the time in epoch milliseconds.
-
-    Only a list without `queries` needs this function.
-    """
     template: str = ""
     """The template's name, if it is not `<name>.html`."""
     path: str = ""
@@ -168,6 +163,22 @@ class ListPage[Row, Cursor]:
             return Coverage()
         return self.table.coverage(row_filter, sort or self._parse_sort(self.default_sort), now)
 
+    def count_facets(self, row_filter: RowFilter, now: int) -> dict[str, int]:
+        """Count the rows to which each quick filter leads from a list with this filter.
+
+        The result is empty if the counts are unknown. Without a filter, it may raise
+        QueryTimeoutError.
+        """
+        if not self.facets.items or self.table is None or self.queries is None:
+            return {}
+        shared = self.facets.shared_filter(row_filter)
+        if not shared.conditions:
+            return self.queries.counts(now)
+        try:
+            return self.table.count_facets(self.facets, shared, now)
+        except QueryTimeoutError:
+            return {}  # An operator may have chosen a tab because the whole list is too slow.
+
     def _parse_sort(self, text: str) -> SortOrder | None:
         return parse_sort(text, self.table.sorts) if self.table else None
 
@@ -193,7 +204,6 @@ class ListPage[Row, Cursor]:
         is_first = older is None and newer is None
         if not is_first and page.newer is None:
             return HttpResponseRedirect(address.url())
-        count = self.queries.counts if self.queries else self.counts
         rows = [_bare(row) for row in page.rows]
         meant = [] if rows else alternatives(address.row_filter, self.grammar)
         coverage = self.coverage(address.row_filter, address.sort, now)
@@ -210,7 +220,7 @@ class ListPage[Row, Cursor]:
             request,
             address,
             context | page_context,
-            counts=count(now) if count else {},
+            counts=self.count_facets(address.row_filter, now),
             live_rows=rows if self.is_live and is_first and queries is self.queries else None,
         )
 

@@ -21,14 +21,7 @@ from ..database import QueryTimeoutError
 from ..format.timestamps import now_ms
 from ..limits import FILTER_CHARS
 from ..lists.controls import ListAddress, viewer_zone
-from ..lists.filters import (
-    FilterError,
-    FilterGrammar,
-    RowFilter,
-    UnknownKeyError,
-    clean_text,
-    parse_filter,
-)
+from ..lists.filters import FilterError, clean_text, parse_filter
 from ..lists.views import ListPage
 from ..locks import views as lock_views
 from ..overview.navigation import count_records
@@ -140,23 +133,13 @@ def _find_used_pages(text: str) -> list[SearchResult]:
     return [page for page in pages if page.url not in unused_urls]
 
 
-def _to_filter(query: str, grammar: FilterGrammar, zone: tzinfo) -> RowFilter:
-    """Read a query as a list's filter. This search takes names, so `order:7` is plain text."""
-    try:
-        return parse_filter(query, grammar, zone)
-    except UnknownKeyError as error:
-        if any(term.negated for term in error.as_text.terms):
-            raise  # the link would lead to rows that the query was meant to exclude
-        return error.as_text
-
-
 def _matching_lists(query: str, zone: tzinfo, window: RowWindow) -> Iterator[SearchResult]:
     """Yield a link to each list in which the query, read as a filter (`state:held`), finds rows."""
     celery_lists = [list_page(is_export=False)] if uses_celery_outbox() else []
     for page in (*_LISTS, *celery_lists):
         detail = _("all rows that match")
         try:
-            row_filter = _to_filter(query, page.grammar, zone)
+            row_filter = parse_filter(query, page.grammar, zone)
             if WINDOW_KEY in page.grammar.keys and window != RowWindow():
                 row_filter = row_filter.with_window(window)
             if not page.has_match(row_filter):

@@ -47,8 +47,11 @@ class TaskDialogs:
                 return _notice(request, str(error))
             except DatabaseError:
                 return _notice(request, _("The task results cannot be read"))
+            matching = attempt.form.get("matching")
             if not selection.ids:
-                return _notice(request, f"{change.rule} {selection.omissions}".strip())
+                no_match = _("No such task matches the filter {filter}.") if matching else ""
+                sentences = (change.rule, no_match.format(filter=matching), selection.omissions)
+                return _notice(request, " ".join(map(str, filter(None, sentences))))
             context = {
                 "id": "tasks",
                 "address": reverse_page(route),
@@ -56,7 +59,7 @@ class TaskDialogs:
                 "is_retry": is_retry,
                 "change": change,
                 "selection": selection,
-                "matching": attempt.form.get("matching"),
+                "matching": matching,
                 "next": self.page.url(attempt),
                 "reason_min": REASON_LENGTH_MIN,
                 "reason_max": REASON_LENGTH_MAX,

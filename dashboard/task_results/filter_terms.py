@@ -37,7 +37,6 @@ def to_task_filter(row_filter: RowFilter, database: str) -> TaskFilter:
     """Translate a filter, without any I/O."""
     scope = TaskScope(using=database)
     unindexed = Q()
-    unwanted = []
     for term in row_filter.conditions:
         if term.time:
             scope = _within_time(scope, term)
@@ -46,17 +45,14 @@ def to_task_filter(row_filter: RowFilter, database: str) -> TaskFilter:
             unindexed &= _badge_condition(term)
         elif term.key == "task" and not term.negated and all(map(is_literal, term.values)):
             scope = scope.named(term.values)
-        elif term.key != "text":
+        elif not term.is_search:
             matches = name_matches(term, term.key)
             unindexed &= ~matches if term.negated else matches
-        elif term.negated:
-            unwanted.append(term.values[0])
     return TaskFilter(
         scope=scope,
         window=row_filter.window,
         unindexed=unindexed,
-        wanted=row_filter.texts,
-        unwanted=unwanted,
+        texts=row_filter.searches,
     )
 
 

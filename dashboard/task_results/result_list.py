@@ -39,7 +39,7 @@ from .rows import TaskResultRow, badge
 from .table import TaskTable
 
 GRAMMAR: Final = FilterGrammar(
-    keys=("status", "task", "queue_name", "backend", "window"),
+    keys=("status", "task", "args", "queue_name", "backend", "window"),
     choices={"status": (*STATE_LABELS, "ready", *SPECIAL_BADGES)},
     labels={"status": STATE_LABELS | {name: each.label for name, each in SPECIAL_BADGES.items()}},
     aliases={"state": "status", "queue": "queue_name"},
@@ -58,7 +58,7 @@ _SORTS: Final = (
     SortColumn(key="finished", label=_("Finished"), by="ended_at", descending=True),
     SortColumn(key="duration", label=_("Duration"), by="duration", descending=True, css="r"),
 )
-_FACETS: Final = Facets(
+FACETS: Final = Facets(
     items=[
         Facet(
             key=state,
@@ -93,7 +93,7 @@ def list_page(database: str, *, is_export: bool = False) -> ListPage[Any, Any]:
         queries=newest_first(table),
         table=table,
         make_item=TaskListItem,
-        facets=_FACETS,
+        facets=FACETS,
         summarize=lambda address: _search_summary(table, address),
     )
 

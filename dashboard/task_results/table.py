@@ -18,6 +18,7 @@ from coordination.runtime.datetimes import instants
 from ..database import query_timeout
 from ..lists.filters import FilterError, RowFilter
 from ..lists.pagination import ListQueries
+from ..lists.quick_filters import Facets
 from ..lists.sorting import SortOrder, ValueCursor
 from ..lists.tables import PositionedRow, RecordTable
 from . import queries
@@ -49,6 +50,11 @@ class TaskTable(RecordTable[TaskResultRow]):
         chosen = self.task_filter(row_filter)
         with query_timeout():
             return Coverage() if _is_indexed(chosen, order) else chosen.coverage
+
+    def count_facets(self, facets: Facets, row_filter: RowFilter, now_ms: int) -> dict[str, int]:
+        chosen = self.task_filter(row_filter)
+        with query_timeout():
+            return {} if chosen.search and chosen.search.cutoff else chosen.count_by_state()
 
     def _read_page(
         self,
@@ -82,7 +88,7 @@ class TaskTable(RecordTable[TaskResultRow]):
 
 def _is_indexed(chosen: TaskFilter, order: SortOrder | None) -> bool:
     is_by_time = order is None or order.column.by == "enqueued_at"
-    return is_by_time and not (chosen.unindexed or chosen.wanted or chosen.unwanted)
+    return is_by_time and chosen.is_indexed
 
 
 def _page(scope: TaskScope, cursor: ValueCursor | None, limit: int, *, oldest: bool) -> Q:

@@ -11,6 +11,7 @@ from django.utils.translation import gettext_lazy as _
 
 from ..lists.conditions import time_at
 from ..lists.export import time_value
+from ..lists.filters import FilterTerm
 from ..lists.sorting import SortColumn
 from ..lists.tables import RecordTable
 from .queries import WINDOW, matching_records, state_expression
@@ -30,10 +31,17 @@ def _enlisted_participants(row: TransactionDisplayRow) -> list[str]:
     return [branch.participant for branch in row.branches if not branch.is_of_block]
 
 
+def _is_preselection(term: FilterTerm) -> bool:
+    # Both undecided states are stored as `voting`.
+    is_undecided = term.key == "state" and not {"voting", "in_doubt"}.isdisjoint(term.values)
+    return term.is_search or is_undecided
+
+
 TABLE: Final = RecordTable(
     records=matching_records,
     to_row=TransactionDisplayRow.from_record,
     window=WINDOW,
+    is_preselection=_is_preselection,
     sorts=(
         SortColumn(key="name", label=_("Name"), by="name"),
         SortColumn(key="state", label=_("State"), by=state_expression),

@@ -8,7 +8,7 @@ from django.db.models import QuerySet
 from django.http import HttpRequest
 
 from coordination.admin_base.change_list import WindowedChangeList, requested_window
-from coordination.admin_base.task_search import admin_search_texts
+from coordination.admin_base.task_search import admin_search_conditions
 from coordination.admin_base.windows import Coverage
 from coordination.celery_outbox.operator.message_filter import CeleryFilter, combined_search
 from coordination.celery_outbox.operator.row_texts import read_texts
@@ -43,5 +43,5 @@ def requested_filter(request: HttpRequest, rows: QuerySet[Any]) -> CeleryFilter:
         window=requested_window(request),
         states=[state] if (state := request.GET.get("state")) else [],
         only_repeated=bool(request.GET.get("resent")),
-        wanted=admin_search_texts(request.GET.get("q", "")),
+        texts=admin_search_conditions(request.GET.get("q", "")),
     )

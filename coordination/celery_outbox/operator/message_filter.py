@@ -5,9 +5,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final
 
-from django.db.models import Case, Q, QuerySet, When
-from django.db.models.functions import Left
-from django.db.models.lookups import Exact
+from django.db.models import Case, Count, Q, QuerySet, When
 from django.utils.translation import gettext
 
 from coordination.admin_base.task_search import (
@@ -15,7 +13,8 @@ from coordination.admin_base.task_search import (
     BATCH,
     TaskSearch,
     TaskSearchResult,
-    may_be_inside_id,
+    TextCondition,
+    wanted_ids,
 )
 from coordination.admin_base.windows import Coverage, RowWindow
 from coordination.celery_outbox.core.states import REPAIRABLE
@@ -42,9 +41,7 @@ class CeleryFilter:
     """The period, states and ids that the filter names, by which `listing.cover` finds rows."""
     only_repeated: bool = False
     """Whether `rows` has only tasks that were sent again or started twice."""
-    wanted: Sequence[str] = ()
-    unwanted: Sequence[str] = ()
-    """The texts that a row's id, name, error or arguments must contain, and must not."""
+    texts: Sequence[TextCondition] = ()
 
     @cached_property
     def coverage(self) -> Coverage:
@@ -54,18 +51,18 @@ class CeleryFilter:
             self.window,
             period=self.period,
             states=self.states,
-            task_ids=[*self.task_ids, *self.wanted],
+            task_ids=[*self.task_ids, *wanted_ids(self.texts)],
             only_repeated=self.only_repeated,
         )
 
     @cached_property
     def search(self) -> TaskSearchResult | None:
         """The result of the search in stored arguments and errors, if the filter has text."""
-        if not (self.wanted or self.unwanted):
+        if not self.texts:
             return None
         undecided = self.rows.filter(self.coverage.condition, _HAS_TEXTS)
         undecided = undecided.exclude(self._matches_by_columns())
-        return _search(undecided, TaskSearch(self.wanted, self.unwanted))
+        return _search(undecided, TaskSearch(self.texts))
 
     def in_window(self) -> Q:
         """Return the condition for those of `rows` that match within the window."""
@@ -78,11 +75,16 @@ class CeleryFilter:
         matches = Q() if self.search is None else self.in_window()
         return listing.eligible_rows(self.rows.filter(matches), states)
 
+    def count_by_state(self, states: Iterable[str]) -> dict[str, int]:
+        """Count the matching rows of the window in each of these shown or stored states."""
+        counts = {state: Count("pk", filter=in_states([state])) for state in states}
+        return self.rows.filter(self.in_window()).aggregate(**counts)
+
     def _matches_by_columns(self) -> Q:
         """Return the condition for rows that match whatever their large columns hold."""
-        condition = Q(*map(_in_columns, self.wanted))
-        for text in self.unwanted:
-            condition &= ~_in_columns(text) & ~_HAS_TEXTS
+        condition = Q()
+        for text in self.texts:
+            condition &= ~_in_columns(text) & ~_HAS_TEXTS if text.negated else _in_columns(text)
         return condition
 
 
@@ -113,11 +115,11 @@ class _MessageSearchResult(TaskSearchResult):
         return [stored, *super().notices()]
 
 
-def _in_columns(text: str) -> Q:
-    if may_be_inside_id(text):
-        in_id = Q(task_id__contains=text)
-    else:  # `startswith` could lead the database through the index of all ids
-        in_id = Q(Exact(Left("task_id", max(1, len(text))), text))
+def _in_columns(condition: TextCondition) -> Q:
+    if condition.in_arguments:
+        return Q(pk__in=[])
+    text = condition.text
+    in_id = Q(task_id__contains=text) if condition.may_be_part_of_id else Q(task_id=text)
     return in_id | Q(task__icontains=text) | Q(error__icontains=text)
 
 

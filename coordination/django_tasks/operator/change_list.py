@@ -12,7 +12,7 @@ from django.db.models import DateTimeField, Q, QuerySet
 from django.http import HttpRequest
 
 from coordination.admin_base.change_list import WindowedChangeList
-from coordination.admin_base.task_search import admin_search_texts
+from coordination.admin_base.task_search import admin_search_conditions
 from coordination.admin_base.windows import WINDOW_KEY, Coverage, RowWindow
 from coordination.django_tasks.operator.scopes import TaskScope
 from coordination.django_tasks.operator.task_filter import TaskFilter
@@ -49,7 +49,7 @@ def requested_filter(request: HttpRequest, tasks: QuerySet[Any]) -> TaskFilter:
         scope=scope.within([query["state"]]) if query.get("state") else scope,
         window=RowWindow.parse(query.get(WINDOW_KEY, str(RowWindow()))),
         unindexed=Q(pk__in=tasks.values("pk")) if tasks.query.has_filters() else Q(),
-        wanted=admin_search_texts(query.get("q", "")),
+        texts=admin_search_conditions(query.get("q", "")),
     )
 
 

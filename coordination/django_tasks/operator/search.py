@@ -7,18 +7,22 @@ from typing import Any
 
 from django.db.models import QuerySet
 
-from coordination.admin_base.task_search import ARGUMENTS_MAX, BATCH, TaskSearch, TaskSearchResult
+from coordination.admin_base.task_search import (
+    ARGUMENTS_MAX,
+    BATCH,
+    TaskSearch,
+    TaskSearchResult,
+    TextCondition,
+)
 from coordination.django_tasks.operator.arguments import CHARS_MAX, read_arguments
 
 
-def search_tasks(
-    tasks: QuerySet[Any], wanted: Sequence[str], unwanted: Sequence[str] = ()
-) -> TaskSearchResult:
-    """Search a query of `listed_tasks()` for tasks with every wanted text and no unwanted one."""
+def search_tasks(tasks: QuerySet[Any], conditions: Sequence[TextCondition]) -> TaskSearchResult:
+    """Search a query of `listed_tasks()` for the tasks that meet every condition."""
     newest = tasks.order_by("-enqueued_at").values_list("pk", "task", "enqueued_at", named=True)
     rows = list(newest[: ARGUMENTS_MAX + 1])
     total = min(len(rows), ARGUMENTS_MAX)
-    search = TaskSearch(wanted, unwanted)
+    search = TaskSearch(conditions)
     searched = 0
     while searched < total and not search.is_spent:
         names = {row.pk: row.task for row in rows[searched : min(searched + BATCH, total)]}

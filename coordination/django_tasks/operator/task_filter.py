@@ -7,11 +7,11 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
-from django.db.models import Q, QuerySet
+from django.db.models import Count, Q, QuerySet
 
 from coordination.admin_base.task_actions import TASKS_MAX, TaskSelection
-from coordination.admin_base.task_search import TaskSearchResult
-from coordination.admin_base.windows import Coverage, RowWindow
+from coordination.admin_base.task_search import TaskSearchResult, TextCondition, wanted_ids
+from coordination.admin_base.windows import COUNT_MAX, Coverage, RowWindow, up_to_cap
 from coordination.django_tasks.operator import selection
 from coordination.django_tasks.operator.scopes import TaskScope
 from coordination.django_tasks.operator.search import search_tasks
@@ -25,29 +25,41 @@ class TaskFilter:
     scope: TaskScope
     window: RowWindow
     unindexed: Q = field(default_factory=Q)
-    wanted: Sequence[str] = ()
-    unwanted: Sequence[str] = ()
-    """The texts that a task's id, name or arguments must contain, and must not."""
+    texts: Sequence[TextCondition] = ()
+
+    @property
+    def is_indexed(self) -> bool:
+        """Whether the scope is the whole filter."""
+        return not (self.unindexed or self.texts)
 
     @cached_property
     def coverage(self) -> Coverage:
         """The tasks that are searched or sorted. A whole id finds its task at any age."""
-        if named := list(self._tasks.filter(pk__in=self.wanted).values_list("pk", flat=True)):
+        with_id = self._tasks.filter(pk__in=wanted_ids(self.texts))
+        if named := list(with_id.values_list("pk", flat=True)):
             return Coverage(condition=Q(pk__in=named) & self.scope.everything())
         return self.scope.cover(self.window)
 
     @cached_property
     def search(self) -> TaskSearchResult | None:
         """The result of the search for text, if the filter has any."""
-        if not (self.wanted or self.unwanted):
+        if not self.texts:
             return None
-        return search_tasks(self._tasks.filter(self.coverage.condition), self.wanted, self.unwanted)
+        return search_tasks(self._tasks.filter(self.coverage.condition), self.texts)
 
     def in_window(self) -> Q:
         """Return the condition for the matching tasks within the window."""
         if self.search is None:
             return self.unindexed & self.coverage.condition
         return Q(pk__in=self.search.ids)
+
+    def count_by_state(self) -> dict[str, int]:
+        """Count the matching tasks in each state: within the window, or to above `COUNT_MAX`."""
+        if self.is_indexed:
+            return {state: self._count_in(state) for state in self.scope.states}
+        matching = listed_tasks(self.scope.using).filter(self.in_window())
+        counts = matching.order_by().values_list("state").annotate(Count("pk"))
+        return dict.fromkeys(self.scope.states, 0) | dict(counts)
 
     def select(self, states: Sequence[str]) -> TaskSelection:
         """Return the matching tasks in `states`. Only a search for text keeps to the window."""
@@ -64,6 +76,10 @@ class TaskFilter:
     @property
     def _tasks(self) -> QuerySet[Any]:
         return listed_tasks(self.scope.using).filter(self.unindexed)
+
+    def _count_in(self, state: str) -> int:
+        newest = self.scope.within([state]).first(COUNT_MAX + 1)
+        return up_to_cap(self._tasks.filter(newest)).count()
 
     def _omissions(self) -> str:
         if self.search is None:

@@ -11,3 +11,17 @@ document.addEventListener("DOMContentLoaded", () => {
     time.textContent = `${year}-${month}-${day} ${hour}:${minute}:${second} ${timeZoneName}`;
   }
 });
+
+// "Select all" takes the search from the URL. Make it take the text that the search box shows, also
+// if that was not submitted.
+document.addEventListener("submit", ({ target: form }) => {
+  const search = document.getElementById("searchbar");
+  if (form.id !== "changelist-form" || search === null) return;
+  const url = new URL(location.href);
+  if (form.querySelector("[name=select_across]")?.value === "1") {
+    url.searchParams.set(search.name, search.value);
+    url.searchParams.delete("p"); // the page may not exist with another search
+  }
+  // Django's field `action` hides the form's property of that name.
+  form.setAttribute("action", url);
+});

@@ -112,6 +112,24 @@ def test_repeated_task_keeps_its_arguments_but_no_secret(worker, outbox, ship, r
     assert rows().filter(listing.is_repeated()).count() == 1
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("state", ["failed", "lost", "held"])
+def test_task_that_an_operator_sent_again_is_listed_as_resent(worker, outbox, ship, state):
+    send(worker, ship.s(4711))
+    outbox.purge()
+    rows().update(state=state)
+    assert row_changes.send_again(rows()) == 1
+    resent = rows().get(state="saved")
+    client = signed_in(task_operator())
+    assert listed(client, "is:resent state:waiting") == ["task"]
+
+    outbox.sweep()
+    run(worker)
+
+    assert rows().get(pk=resent.pk).state == "succeeded"
+    assert listed(client, "is:resent state:succeeded") == ["task"]
+
+
 def test_large_message_is_searched_by_its_worker(worker, outbox, ship):
     send(worker, ship.s("x" * secret_removal.SMALL_BYTES, SECRET))
     lose_and_resend(outbox)

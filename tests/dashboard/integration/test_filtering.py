@@ -75,7 +75,7 @@ def test_a_filter_round_trips_through_its_text(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("stat:voting", "Did you mean “state”?"),
+        ("-stat:voting", "Did you mean “state”?"),
         ("state:votng", "Did you mean “voting”?"),
         ("state:", "needs a value"),
         ("state:,", "needs a value"),

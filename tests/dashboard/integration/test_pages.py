@@ -107,7 +107,7 @@ def test_unknown_things_are_404() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("query", ["stat:x", '"open', "age:never", "x" * 600, "a " * 40])
+@pytest.mark.parametrize("query", ["-stat:x", '"open', "age:never", "x" * 600, "a " * 40])
 def test_an_invalid_filter_renders_the_page_with_an_error(query: str) -> None:
     response = signed_in(viewer()).get("/transactions/", {"q": query})
     text = response.content.decode()

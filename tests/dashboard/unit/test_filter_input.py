@@ -38,6 +38,7 @@ def clock(monkeypatch):
     [
         ('"Order:42" -"stats:daily"', '"Order:42" -"stats:daily"'),
         ("https://shop.test/a 14:30 w1@host:4", '"https://shop.test/a" "14:30" "w1@host:4"'),
+        ("stock:60 stat:held", '"stock:60" "stat:held"'),
         ("-Lock-Holder:ann", "-owner:ann"),
         ("state:lease expired,held x", 'state:ran_out,held "x"'),
         ('state:"Lease expired" state:lease-expired', "state:ran_out state:ran_out"),
@@ -75,8 +76,8 @@ def test_a_duration_counts_back_from_now(clock, typed):
 @pytest.mark.parametrize(
     ("typed", "message"),
     [
-        ("stat:held", "Did you mean “state”"),
-        ("snice:15m", "Did you mean “since”"),
+        ("-stat:held", "Did you mean “state”"),
+        ("-snice:15m", "Did you mean “since”"),
         ("queue:emails", "quotation marks"),
         ("-file:1", "are: state, name, owner/lock_holder, queue, store, since, until. To search"),
         ("x -kwargs.order:7", "Unknown filter key “kwargs.order:”"),

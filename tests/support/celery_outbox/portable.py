@@ -164,6 +164,7 @@ def sum_up():
 
 
 def search():
+    from coordination.admin_base.task_search import TextCondition
     from coordination.admin_base.windows import RowWindow
     from coordination.celery_outbox.operator.listing import count_pending
     from coordination.celery_outbox.operator.message_filter import CeleryFilter
@@ -172,7 +173,8 @@ def search():
     for name in ("order-0", "order-1", "order-2", "order-3" * 20_000):
         plain.apply_async([name], task_id=f"id-{name[6]}")
     rows = messages().filter(in_states(["waiting"]))
-    chosen = CeleryFilter(rows=rows, window=RowWindow(3), wanted=["ORDER"], unwanted=["id-2"])
+    texts = [TextCondition("ORDER"), TextCondition("id-2", negated=True)]
+    chosen = CeleryFilter(rows=rows, window=RowWindow(3), texts=texts)
     assert [row.task_id for row in rows.filter(chosen.in_window())] == ["id-1"]
     assert chosen.search.unreadable == 1
     assert count_pending("default") == ({"waiting": 4}, True)

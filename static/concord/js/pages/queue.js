@@ -16,6 +16,7 @@ import { selectable } from "../parts/selection.js";
 import { StatusNote } from "../parts/status_note.js";
 import { Actions } from "../queue/actions.js";
 import { Oldest, QueueState, rateOf, formatRate, stateNow, timeOf } from "../queue/components.js";
+import { setUpPauseDialog } from "../queue/pause_dialog.js";
 import { InFlight, Latest, Sheet, BulkProgress, BulkHistory, listedOf } from "../queue/tables.js";
 import { summarize } from "../queue/summary.js";
 import { Fragment, html, Icon, mount, Time } from "../ui.js";
@@ -118,9 +119,9 @@ if (!data.row.letters) {
 }
 
 effect(() => {
-  const paused = row.value.publishing_paused || row.value.consuming_paused;
-  document.getElementById("pause-open").hidden = paused;
-  document.getElementById("resume-open").hidden = !paused;
+  const paused = [row.value.consuming_paused, row.value.publishing_paused];
+  document.getElementById("pause-open").hidden = paused.every(Boolean);
+  document.getElementById("resume-open").hidden = !paused.some(Boolean);
   document.getElementById("refused").textContent = number(row.value.refused);
   const { duplicates } = row.value.extra;
   document.getElementById("duplicates-fact").hidden = duplicates === undefined;
@@ -128,7 +129,7 @@ effect(() => {
 });
 
 const figures = () => ({ ready: number(row.value.ready), "in-flight": number(row.value.in_flight) });
-setUpDialog("pause", figures);
+setUpPauseDialog(() => row.peek(), figures);
 setUpDialog("resume", figures);
 setUpCopyLink(document.getElementById("copy-link"));
 

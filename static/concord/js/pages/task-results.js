@@ -28,6 +28,6 @@ const widgets = {
   progress: ({ row }) => html`<${TaskProgress} bar=${row.progress} isRunning />`,
 };
 
-liveList({ idOf: (row) => row.id, before, derive, widgets, liveCounts: data.live_counts });
+liveList({ idOf: (row) => row.id, before, derive, widgets });
 setUpTaskButtons("selected", () => ({ ids: selection.ids.peek().join(" ") }));
 setUpTaskButtons("matching", () => ({ matching: data.filter }));

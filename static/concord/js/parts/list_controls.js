@@ -3,8 +3,10 @@ import { data } from "../boot.js";
 import { dateTime } from "../format.js";
 import { selectable } from "./selection.js";
 import { suggestFilters } from "./suggestions.js";
+import { applyBeforeActions } from "./typed_filter.js";
 
 suggestFilters(document.getElementById("filter"), data.keys);
+applyBeforeActions(document.getElementById("filter"));
 
 export const selection = selectable(document.getElementById("rows"), document.querySelector(".bulk"));
 

@@ -57,14 +57,15 @@ async function openDialog(button, fields) {
 // they act on exactly those messages, and with `matching`, on the dead letters that match that filter.
 export function Actions({ prefix, scope, kind, count, ids = null, matching = null }) {
   const fields = { scope, ...(ids !== null && { ids: ids.join(" ") }), ...(matching !== null && { matching }) };
+  const follows = (verb) => (matching === null ? undefined : verb); // see `parts/typed_filter.js`
   const buttons = Object.entries(LABELS[kind]).map(([verb, label]) => {
     const obstacle = data.denied[verb] || data.able[verb] || (ids !== null && data.able.pick)
       || (count === 0 ? t("There are no such messages") : "");
-    return html`<button key=${verb} class=${verb === "purge" ? "btn warn" : "btn"} type="button" id=${`${prefix}${verb}-open`} aria-haspopup="dialog"
+    return html`<button key=${verb} class=${verb === "purge" ? "btn warn" : "btn"} type="button" id=${`${prefix}${verb}-open`} aria-haspopup="dialog" data-matching=${follows(verb)}
       disabled=${obstacle !== ""} title=${obstacle} onClick=${(event) => openDialog(event.currentTarget, { ...fields, verb })}><${Icon} name=${ICONS[verb]} />${label(count)}…</button>`;
   });
   const exportLabel = ids === null ? t("Export as JSON") : tn("Export {count} selected message", "Export {count} selected messages", count);
   const noExport = (matching === null && data.able.export) || (count === 0 ? t("There are no such messages") : "");
-  return html`${buttons}<button class="btn" type="button" id=${`${prefix}export-json`} disabled=${noExport !== ""} title=${noExport}
+  return html`${buttons}<button class="btn" type="button" id=${`${prefix}export-json`} data-matching=${follows("export")} disabled=${noExport !== ""} title=${noExport}
     onClick=${() => download(fields)}><${Icon} name="download" />${exportLabel}</button>`;
 }

@@ -83,7 +83,7 @@ def test_select_all_in_the_admin_takes_the_typed_search(page):
 
     page.fill("#searchbar", "rare")
     page.check("#action-toggle")
-    page.get_by_role("link", name="Select all 102").click()
+    page.get_by_text("Select all 102").click()
     page.select_option("select[name=action]", "discard")
     page.locator("button[name=index]").click()
 

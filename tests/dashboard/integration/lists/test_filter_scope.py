@@ -108,7 +108,7 @@ def test_a_word_with_an_unknown_key_is_text(client):
     assert listed(client, "locks", "stock:60") == {wanted.key}
     assert len(read_snapshot("locks", "stock:60", now_ms())["rows"]) == 1
     assert len(client.get("/locks/", {"q": "stock:60", "format": "json"}).json()["rows"]) == 1
-    assert "No such task matches the filter &quot;stat:failed" in dialog(client, "stat:failed").text
+    assert "No such task matches the filter stat:failed" in dialog(client, "stat:failed").text
     ((meant, _url),) = client.get("/celery-tasks/", {"q": "stat:failed"}).context["alternatives"]
     assert meant == "state:failed"
     assert "Unknown filter key" in dialog(client, "-stat:failed").text

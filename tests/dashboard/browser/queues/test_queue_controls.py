@@ -36,7 +36,7 @@ def test_an_operation_is_resumed_without_the_permission_to_pause(web, open_tab):
         with page.expect_response(lambda response: response.request.method == "POST") as posted:
             page.get_by_role("button", name="Resume operation").click()
 
-        assert posted.value.status == 302
+        assert posted.value.status == 303
 
 
 @pytest.mark.parametrize("paused", ["consuming", "publishing"])

@@ -280,3 +280,17 @@ CREATE TRIGGER concord_audit_truncate BEFORE TRUNCATE ON concord_audit_entry
 
 -- The name of an entry for many selected rows can be too long for a B-tree.
 CREATE INDEX concord_audit_name ON concord_audit_entry USING hash (name);
+-- An object's page finds its entries by their name, and by the ids that they mention. The
+-- expressions must be those of admin_base/audit_trail.py.
+CREATE INDEX concord_audit_trail ON concord_audit_entry (left(name, 200), coalesce(at, at), number);
+CREATE INDEX concord_audit_mentions ON concord_audit_entry USING gin ((
+    jsonb_path_query_array(before, '$.ids[*][*]')
+    || jsonb_path_query_array(before, '$.message')
+    || jsonb_path_query_array(before, '$.message_id')
+    || jsonb_path_query_array(before, '$.only')
+    || jsonb_path_query_array(before, '$.op')
+    || jsonb_path_query_array(before, '$.queue')
+    || jsonb_path_query_array(before, '$.to')
+    || jsonb_path_query_array(after, '$.changed_ids[*][*]')
+    || jsonb_path_query_array(after, '$.result_id')
+) jsonb_path_ops) WITH (fastupdate = off);

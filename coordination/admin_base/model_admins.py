@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 import django
 from django.contrib import admin, messages
 from django.contrib.admin import helpers
-from django.contrib.admin.options import IS_POPUP_VAR
+from django.contrib.admin.options import IS_POPUP_VAR, IncorrectLookupParameters
 from django.contrib.admin.utils import quote, unquote
 from django.core.exceptions import PermissionDenied
 from django.db.models import Q, QuerySet
@@ -76,8 +76,11 @@ class StatusFilter(admin.SimpleListFilter):
         return [(choice, label) for choice, (label, _lookups) in self.CHOICES.items()]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        chosen = self.CHOICES.get(self.value() or "")
-        return queryset.filter(**chosen[1]) if chosen else queryset
+        if not (value := self.value()):
+            return queryset
+        if value not in self.CHOICES:  # an action on all rows must not ignore it
+            raise IncorrectLookupParameters(value)
+        return queryset.filter(**self.CHOICES[value][1])
 
 
 class ReadOnlyAdmin(RevealMixin, ModelAdmin):
@@ -142,9 +145,12 @@ class ReadOnlyAdmin(RevealMixin, ModelAdmin):
         self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None
     ) -> HttpResponse:
         """Render Django's history page for a row, with times in the viewer's time zone."""
+        from coordination.admin_base.trail_context import trail_context  # not needed at start-up
+
         page = super().history_view(request, object_id, extra_context)
         if isinstance(page, TemplateResponse) and page.context_data is not None:
             page.context_data["media"] = self.media
+            page.context_data["trail"] = trail_context(request, self, page.context_data["object"])
             for entry in page.context_data["action_list"]:
                 entry.time_element = time_element(entry.action_time)
         return page
@@ -416,6 +422,8 @@ class InterventionAdmin(ReadOnlyAdmin):
     def _render_confirmation(
         self, request: HttpRequest, entry: AdminAction, **shown: Any
     ) -> HttpResponse:
+        from coordination.admin_base.list_filter_text import selected_filter_text  # not at start-up
+
         request.current_app = self.admin_site.name
         context = {
             **self.admin_site.each_context(request),
@@ -424,6 +432,7 @@ class InterventionAdmin(ReadOnlyAdmin):
             "breadcrumbs_are_a_list": django.VERSION >= (6, 1),
             "action": entry.name,
             "button_label": entry.button_label,
+            "filter_text": selected_filter_text(request, self.list_filter),
             "checkbox": helpers.ACTION_CHECKBOX_NAME,
             "from_detail": FROM_DETAIL_FIELD in request.POST,
             "reason": request.POST.get("reason", ""),

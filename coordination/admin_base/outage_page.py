@@ -42,14 +42,25 @@ _EXPLANATION: Final = _(
     "This page needs the coordinator's database. No transaction can begin or finish until it is "
     "back. For the error and the fix, run this command on a server:"
 )
+_OTHER_DATABASE: Final = _("One of the project's databases cannot be read")
+_OTHER_EXPLANATION: Final = _(
+    "This page needs a database other than the coordinator's. For its name, the error and the fix, "
+    "run this command on a server:"
+)
 _TIMED_OUT: Final = _("The database did not answer in time")
 _TIMEOUT_EXPLANATION: Final = _(
     "The page's data could not be read. If this continues, check the load on the coordinator's "
     "database."
 )
 
+_EXPLANATIONS: Final = ((_TIMED_OUT, _TIMEOUT_EXPLANATION), (_OTHER_DATABASE, _OTHER_EXPLANATION))
+
 RenderPage = Callable[[dict[str, Any]], str]
 """Renders a context without the request, because context processors may query the database."""
+
+
+class OtherDatabaseUnreadable(django.db.OperationalError):
+    """A page's object is not known to be missing, because one database cannot be read."""
 
 
 def _load_user(request: HttpRequest) -> object:
@@ -108,7 +119,18 @@ def _diagnose(error: Exception) -> Text | None:
     cause = error.__cause__ or error
     if isinstance(cause, StatementTimeout) or classify(cause) is ErrorKind.TIMEOUT:
         return _TIMED_OUT
+    is_down = isinstance(error, django.db.Error) and classify(error) is ErrorKind.UNREACHABLE
+    # The coordinator's database has answered the ping above.
+    if isinstance(error, OtherDatabaseUnreadable) or (is_down and _is_another_database_down()):
+        return _OTHER_DATABASE
     return None
+
+
+def _is_another_database_down() -> bool:
+    """Return whether a database other than the coordinator's has failed in this thread."""
+    own = conf.current().transactions.using
+    used = connections.all(initialized_only=True)
+    return any(each.errors_occurred for each in used if each.alias != own)
 
 
 def _ping(first_use: Callable[[], object] = lambda: None) -> Exception | None:
@@ -158,7 +180,7 @@ def _outage_page(
     )
     context = {
         "title": title,
-        "explanation": _TIMEOUT_EXPLANATION if title is _TIMED_OUT else _EXPLANATION,
+        "explanation": next((text for of, text in _EXPLANATIONS if of is title), _EXPLANATION),
         "notice": NOTICES[interruption] if is_post else "",
         "form_page": page or "",
         "can_reload": not is_post or page is not None,

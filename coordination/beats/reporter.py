@@ -7,7 +7,7 @@ outage of the database can delay a periodic task.
 import logging
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import wraps
 from typing import Any, Final
@@ -16,12 +16,11 @@ from coordination import conf, runtime
 from coordination.beats import repository
 from coordination.beats.core import send_failures, succession
 from coordination.beats.core.records import REPORT_MS, BeatRecord, BeatSchedule
+from coordination.beats.removed_entries import removed_entries
 from coordination.beats.repository import BeatReport
 from coordination.beats.send_log import SendLog
 from coordination.connections.database_errors import DATABASE_ERRORS
-from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.introspection import defers_write_lock
-from coordination.connections.django_db.lifecycle import close_old_connections
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -125,25 +124,12 @@ class BeatReporter:
         with self._sends.unreported() as sends:
             if send_failures.merge(own.failures, sends) != own.failures:
                 repository.change_failures(own.id, lambda now: send_failures.merge(now, sends))
-        if own.failures and (removed := self._removed_entries(own.failures)):
+        if not own.failures:
+            return
+        if removed := removed_entries(self._scheduler, self._schedule.source, own.failures):
             repository.change_failures(
                 own.id, lambda now: {name: now[name] for name in now if name not in removed}
             )
-
-    def _removed_entries(self, names: Collection[str]) -> set[str]:
-        """Return those of the entries that were deleted or disabled, and so never succeed again.
-
-        A change of `beat_schedule` needs no such check, because it makes another record.
-        """
-        if self._schedule.source != "django_celery_beat":
-            return set()
-        # The scheduler's own `schedule` lacks the entries that are not due for some hours.
-        enabled = self._scheduler.Model.objects.filter(name__in=list(names), enabled=True)
-        try:
-            with statement_deadline(enabled.db):
-                return set(names).difference(enabled.values_list("name", flat=True))
-        finally:
-            close_old_connections()
 
     def _delete_replaced(self, own: BeatRecord, beats: Mapping[str, BeatRecord]) -> None:
         if self._needs_predecessor and (old := succession.find_predecessor(own, [*beats.values()])):

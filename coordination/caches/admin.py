@@ -6,7 +6,7 @@ from django.utils.translation import ngettext_lazy
 
 from coordination.admin_base.columns import AdminColumns
 from coordination.admin_base.durations import exact_duration
-from coordination.admin_base.model_admins import InterventionAdmin
+from coordination.admin_base.health_column import HealthColumnAdmin
 from coordination.caches.observe.records import CacheRecord
 
 CACHE = AdminColumns(
@@ -34,7 +34,7 @@ CACHE = AdminColumns(
 
 
 @admin.register(CacheRecord)
-class CacheRecordAdmin(InterventionAdmin):
+class CacheRecordAdmin(HealthColumnAdmin):
     actions_module = "coordination.caches.actions"
     form_fields = {
         "key": "key",
@@ -43,6 +43,7 @@ class CacheRecordAdmin(InterventionAdmin):
         "node": "node:{row.key}",
     }
     audit_object = "cache"
+    health_scopes = {"cache": "key"}
     count_format = ngettext_lazy("{count} cache", "{count} caches", "count")
     confirmation_template = "admin/coordination/confirm_caches.html"
     list_display = CACHE.pick("key", "policy", "hits", "fetched", "heard_at", "disputed")

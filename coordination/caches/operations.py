@@ -22,6 +22,7 @@ from coordination.caches.core.types import StoredValue
 from coordination.caches.manual_flush import FlushResult, flush_and_count, report_flushes
 from coordination.caches.observe.projection import log_action
 from coordination.caches.stores.redis.staleness_reports import ReportStore
+from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import unknown_message
@@ -170,11 +171,16 @@ def migrate(alias: str, key: str, *, to: str, actor: str, reason: str) -> bool:
         require_reason(reason)
         _validate_key(key)
         cache = _get_write_migrate_cache(alias)
-        data = {"key": key, "to": to, "reason": reason.strip()}
-        log_action("cache.migrated", alias, actor=actor, data=data)
+        was_owner = cache.owner(key) == to
         has_value = cache.migrate(key, to)
         record.after = {"has_value": has_value}
-        record.counts = ONE_CHANGE if has_value else ONE_SKIPPED
+        if not has_value:
+            record.counts = ONE_SKIPPED
+        elif was_owner:
+            record.counts = ActionCounts()
+        else:
+            record.counts = ONE_CHANGE
+            _log_effect("cache.migrated", alias, actor=actor, key=key, to=to, reason=reason.strip())
         return has_value
 
 
@@ -196,11 +202,17 @@ def drain(alias: str, node: str, *, actor: str, reason: str) -> None:
         require_actor(actor)
         require_reason(reason)
         cache = _get_write_migrate_cache(alias)
-        log_action(
-            "cache.drained", alias, actor=actor, data={"node": node, "reason": reason.strip()}
-        )
         cache.drain(node)
         record.counts = ONE_CHANGE
+        _log_effect("cache.drained", alias, actor=actor, node=node, reason=reason.strip())
+
+
+def _log_effect(kind: str, alias: str, *, actor: str, **data: str) -> None:
+    """Add an action that has had its effect to the event feed. An error here does not undo it."""
+    try:
+        log_action(kind, alias, actor=actor, data=data)
+    except DATABASE_ERRORS as error:
+        logger.warning("The event %s of cache %s was not recorded: %s", kind, alias, error)
 
 
 def find(alias: str, key: str, *, within_s: float = QUERY_TIMEOUT_S) -> KeyLocations:

@@ -9,14 +9,14 @@ from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
 from coordination.admin_base.columns import AdminColumns
+from coordination.admin_base.health_column import HealthColumnAdmin
 from coordination.admin_base.model_admins import (
-    InterventionAdmin,
     StatusFilter,
 )
 from coordination.admin_base.operator_actions import ActionAttempt, ActionInputError
 from coordination.audit.actions import Action
 from coordination.audit.results import ActionResult
-from coordination.counters.observe.record_lookups import STORED_STATE
+from coordination.counters.observe.record_lookups import STORED_STATE, total_writes
 from coordination.counters.observe.records import CounterRecord
 
 COUNTER = AdminColumns(
@@ -28,7 +28,7 @@ COUNTER = AdminColumns(
         "minimum": _("minimum"),
         "maximum": _("maximum"),
         "shards": _("shards"),
-        "writes": _("writes"),
+        "total_writes": _("writes"),
         "changes": _("recorded changes"),
         "changed_at": _("changed at"),
         "last": _("last change"),
@@ -55,10 +55,11 @@ class CounterStatusFilter(StatusFilter):
 
 
 @admin.register(CounterRecord)
-class CounterRecordAdmin(InterventionAdmin):
+class CounterRecordAdmin(HealthColumnAdmin):
     actions_module = "coordination.counters.actions"
     name_field = "name"
     audit_object = "counter"
+    health_scopes = {"counter": "key", "store": "store"}
     count_format = ngettext_lazy("{count} counter", "{count} counters", "count")
     confirmation_template = "admin/coordination/confirm_counters.html"
     list_display = COUNTER.pick(
@@ -68,7 +69,7 @@ class CounterRecordAdmin(InterventionAdmin):
     fieldsets = (
         COUNTER.fieldset(None, "name", "store", "value", "is_deleted"),
         COUNTER.fieldset(_("Options"), "initial", "minimum", "maximum", "shards"),
-        COUNTER.fieldset(_("Activity"), "writes", "changes", "changed_at", "last"),
+        COUNTER.fieldset(_("Activity"), "total_writes", "changes", "changed_at", "last"),
         COUNTER.fieldset(_("Consistency"), "disputed", "gap"),
     )
     search_fields = ("name",)
@@ -83,7 +84,9 @@ class CounterRecordAdmin(InterventionAdmin):
         shards.
         """
         records = super().get_queryset(request).filter(shard=0).alias(stored_state=STORED_STATE)
-        counters: QuerySet[CounterRecord] = records.annotate(is_deleted=Q(stored_state="deleted"))
+        counters: QuerySet[CounterRecord] = records.annotate(
+            is_deleted=Q(stored_state="deleted"), total_writes=total_writes()
+        )
         return counters
 
     def changed_values(self, attempt: ActionAttempt, result: ActionResult) -> dict[str, Any]:

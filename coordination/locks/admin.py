@@ -12,8 +12,8 @@ from django.utils.translation import ngettext_lazy
 
 from coordination.admin_base.columns import EMPTY, AdminColumns, display_value
 from coordination.admin_base.durations import duration, span
+from coordination.admin_base.health_column import HealthColumnAdmin
 from coordination.admin_base.model_admins import (
-    InterventionAdmin,
     ReadOnlyAdmin,
     StatusFilter,
 )
@@ -101,11 +101,12 @@ class LockStatusFilter(StatusFilter):
 
 
 @admin.register(LockRecord)
-class LockRecordAdmin(InterventionAdmin):
+class LockRecordAdmin(HealthColumnAdmin):
     actions_module = "coordination.locks.actions"
     form_fields = {"tokens": "shown_tokens:{row.key}"}
     name_field = "name"
     audit_object = "lock"
+    health_scopes = {"lock": "key", "store": "store"}
     count_format = ngettext_lazy("{count} lock", "{count} locks", "count")
     confirmation_template = "admin/coordination/confirm_locks.html"
     list_display = (

@@ -11,6 +11,7 @@ from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
 from coordination.admin_base.columns import AdminColumns, display_value
+from coordination.admin_base.health_column import HealthColumnAdmin
 from coordination.admin_base.model_admins import (
     InterventionAdmin,
     ReadOnlyAdmin,
@@ -156,7 +157,7 @@ class MessageFilter(StatusFilter):
 
 
 @admin.register(QueueRecord)
-class QueueRecordAdmin(InterventionAdmin):
+class QueueRecordAdmin(HealthColumnAdmin):
     actions_module = "coordination.queues.actions"
     form_fields = {
         "shown": "shown_count:{row.key}",
@@ -165,6 +166,7 @@ class QueueRecordAdmin(InterventionAdmin):
     }
     name_field = "name"
     audit_object = "queue"
+    health_scopes = {"queue": "key", "store": "store"}
     count_format = ngettext_lazy("{count} queue", "{count} queues", "count")
     confirmation_template = "admin/coordination/confirm_queues.html"
     list_display = (*QUEUE.pick("name", "store", "ready", "in_flight", "delayed", "dead"), "status")

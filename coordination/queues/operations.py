@@ -173,6 +173,9 @@ def _set_paused(
         "publishing_paused": current.publishing_paused,
         "consuming_paused": current.consuming_paused,
     }
+    if publishing or consuming:  # Pausing one operation must not resume the other.
+        publishing = publishing or current.publishing_paused
+        consuming = consuming or current.consuming_paused
     after = {"publishing_paused": publishing, "consuming_paused": consuming}
     record.before |= before
     if before == after:

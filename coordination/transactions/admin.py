@@ -25,6 +25,7 @@ from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.exceptions import StoreUnavailable
 from coordination.security.hidden_values import SecretFinder
 from coordination.security.redaction import shown_as
+from coordination.transactions.core import late_finishes
 from coordination.transactions.core.block_wording import in_block_terms
 from coordination.transactions.core.choices import BLOCK_PARTICIPANT, Form
 from coordination.transactions.stores.tables import Branch, Transaction
@@ -67,6 +68,25 @@ def _has_participants(*rows: Transaction) -> bool:
 
 def _reason(row: Transaction | Branch) -> str:
     return in_block_terms(row.reason)
+
+
+def _ended_at(row: Transaction) -> object:
+    is_copy = late_finishes.is_placeholder(row.ended_at, row.decided_at)
+    return _("not recorded") if is_copy else row.ended_at
+
+
+def _finished_at(row: Branch) -> object:
+    if row.finished_at is None or not row.participant.startswith(BLOCK_PARTICIPANT):
+        return row.finished_at
+    owner = Transaction.objects.using(row._state.db).filter(gid=row.transaction_id)
+    is_timed = late_finishes.is_timed(
+        participant=row.participant,
+        form=row.form,
+        actual=row.actual,
+        finished_at=row.finished_at,
+        decided_at=owner.values_list("decided_at", flat=True).first(),
+    )
+    return row.finished_at if is_timed else _("not recorded")
 
 
 def _callback(row: Transaction) -> object:
@@ -138,7 +158,7 @@ TRANSACTION = AdminColumns(
             "hazard": _("heuristic hazard"),
         },
     },
-    readers={"reason": _reason, "then_signature": _callback},
+    readers={"reason": _reason, "then_signature": _callback, "ended_at": _ended_at},
 )
 BRANCH = AdminColumns(
     {
@@ -196,6 +216,7 @@ BRANCH = AdminColumns(
         "reason": _reason,
         "args": _arguments,
         "result": _result,
+        "finished_at": _finished_at,
     },
 )
 

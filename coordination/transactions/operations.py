@@ -93,7 +93,7 @@ def retry_now(
         with atomic_blocks.outside_transaction(store().using):
             live = {gid: commit for gid in gids if (commit := lookup.find(gid))}
             commits = [commit for commit in live.values() if not commit.has_ended]
-            interventions.retry(commits)
+            interventions.retry(commits, actor=actor)
             stored = store().snapshots(gid for gid in gids if gid not in live)
             unfinished = [snapshot for snapshot in stored if not snapshot.ended]
             for snapshot in unfinished:
@@ -120,7 +120,7 @@ def retry_all_now(*, actor: str, reason: str, check: RemainingWorkCheck | None =
         require_reason(reason)
         breakers.reset_all(store().using)
         commits = lookup.unfinished()
-        interventions.retry(commits)
+        interventions.retry(commits, actor=actor)
         record.changed_ids = [commit.gid for commit in commits]
         done = len(commits)
         record.after = {"retried": done}
@@ -173,7 +173,7 @@ def resolve(
 def _resolve(gid: str, requested: Outcome, *, actor: str, reason: str) -> Resolution:
     full_reason = f"{OPERATOR_REASON}{actor}: {reason}"
     if (commit := lookup.find(gid)) is not None:
-        decided = interventions.decide(commit, requested, reason=full_reason)
+        decided = interventions.decide(commit, requested, reason=full_reason, actor=actor)
         assert decided.outcome is not None
         return Resolution(gid=gid, outcome=decided.outcome, changed=decided.decided_now)
     status = (
@@ -306,7 +306,7 @@ def resolve_orphan(
         require_reason(reason)
         requested = _parse_outcome(outcome)
         if (commit := lookup.find(gid)) is not None:
-            ended = interventions.force(commit, requested)
+            ended = interventions.force(commit, requested, actor=actor)
         elif store().status(gid) is None:
             ended = _finish_orphan(gid, requested, _list_open_work(), actor=actor, reason=reason)
         else:
@@ -448,7 +448,11 @@ def resolve_orphans(*, actor: str, reason: str) -> list[OrphanResolution]:
             for gid, branch in sorted(branch_by_gid.items())
             if store().status(gid) is None
         ]
-        resolved += [_finish_from_record(commit) for commit in lookup.unfinished() if commit.lost]
+        resolved += [
+            _finish_from_record(commit, actor=actor)
+            for commit in lookup.unfinished()
+            if commit.lost
+        ]
         record.changed_ids = [each.gid for each in resolved if each.ended]
         record.after = {
             each.gid: {"outcome": each.outcome, "ended": each.ended} for each in resolved
@@ -475,7 +479,7 @@ def _finish_from_evidence(
     return OrphanResolution(gid=gid, outcome=outcome, ended=ended, because=because)
 
 
-def _finish_from_record(commit: LiveCommit) -> OrphanResolution:
+def _finish_from_record(commit: LiveCommit, *, actor: str) -> OrphanResolution:
     """Finish a block's commit that has lost a database, if another one shows its outcome."""
     unchanged = partial(OrphanResolution, gid=commit.gid, outcome=None, ended=0)
     if commit.outcome is None:  # the original database may still exist, and may have committed
@@ -484,7 +488,7 @@ def _finish_from_record(commit: LiveCommit) -> OrphanResolution:
             "shows the outcome; pass the gid, and --commit or --abort"
         )
     try:
-        ended = interventions.force(commit, commit.outcome)
+        ended = interventions.force(commit, commit.outcome, actor=actor)
     except CoordinationError as error:
         return unchanged(because=str(error))
     because = f"a record shows that it was {commit.outcome}"

@@ -8,6 +8,7 @@ from django.views.decorators.http import require_http_methods, require_safe
 
 from coordination import conf
 from coordination.admin_base.history_pages import HistoryCursor
+from coordination.admin_base.outage_page import OtherDatabaseUnreadable
 from coordination.celery_outbox.core.states import REPAIRABLE, WITH_ERROR
 from coordination.celery_outbox.operator.arguments import read_arguments, undecoded_type
 from coordination.celery_outbox.operator.explanations import SECRETS_DELETED
@@ -55,8 +56,7 @@ def celery_task_detail(request: HttpRequest, task_id: str) -> HttpResponse:
     if not task.rows:
         text = _("No result of task {id} was found. It may have been pruned.").format(id=task_id)
         if task.unreadable:
-            message = _("These databases cannot be read, so their tasks are left out: {aliases}.")
-            text = message.format(aliases=", ".join(task.unreadable))
+            raise OtherDatabaseUnreadable(f"These databases cannot be read: {task.unreadable}.")
         raise Http404(text)
     stored = task.with_payload()
     without_secrets = None if stored else task.without_secrets()

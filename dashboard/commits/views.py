@@ -21,7 +21,7 @@ def commit_summary(request: HttpRequest) -> HttpResponse:
     try:
         context = summary_context(request.GET)
     except (FilterError, QueryTimeoutError) as error:
-        context = {"error": str(error), "name": ""}
+        context = {"error": str(error), "name": "", "retries": isinstance(error, QueryTimeoutError)}
     return render_page(
         request,
         "commit-summary.html",

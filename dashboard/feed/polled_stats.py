@@ -47,8 +47,8 @@ class PolledValue(SharedView):
 
     backoff_factor = POLL_BACKOFF_FACTOR
 
-    def __init__(self, kind: str, query: Callable[[int], Any]) -> None:
-        super().__init__(kind)
+    def __init__(self, kind: str, query: Callable[[int], Any], *, key: str = "") -> None:
+        super().__init__(kind, key)
         self.value: Any = None
         self._query = query
 

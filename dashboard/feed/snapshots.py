@@ -7,6 +7,7 @@ one that a socket receives. It depends on no earlier request, so any web process
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, Final
 
 from coordination.runtime.clock import monotonic
@@ -21,12 +22,14 @@ from ..limits import (
     POLL_PAUSE_MAX_S,
     SHARED_STATS_S,
     SLOW_REREAD_MS,
+    VIEWS,
 )
-from ..lists.filters import parse_filter
+from ..lists.filters import RowFilter, parse_filter
 from ..overview import navigation
 from ..overview import queries as overview_queries
 from ..transactions import queries as transaction_queries
-from .polled_stats import COUNT_QUERIES, DOCUMENT_QUERIES
+from .list_counts import count_query, counted_filter
+from .polled_stats import DOCUMENT_QUERIES
 from .recent_events import read_recent_events
 from .sources import EVENT_DRIVEN_QUERIES, GRAMMARS, LIST_QUERIES, POLLED_QUERIES
 
@@ -58,7 +61,7 @@ NAVIGATION_COUNTS: Final = SharedStatistic(navigation.navigation_counts)
 _OVERVIEW: Final = SharedStatistic(lambda now: overview_queries.read_overview(now).to_json())
 _STATISTICS: Final = {
     name: SharedStatistic(query, backoff_factor=POLL_BACKOFF_FACTOR)
-    for name, query in (COUNT_QUERIES | DOCUMENT_QUERIES).items()
+    for name, query in DOCUMENT_QUERIES.items()
 }
 
 
@@ -79,7 +82,8 @@ def read_snapshot(topic: str, filter_text: str, as_of_ms: int) -> dict[str, Any]
     if topic in GRAMMARS:
         read = _read_list if topic in ("task-results", "celery-tasks") else _read_recorded_list
         rows = read(topic, filter_text, as_of_ms)
-        return rows | {"agg": {"counts": _STATISTICS[topic].read(as_of_ms)}}
+        counted = counted_filter(topic, parse_filter(filter_text, GRAMMARS[topic]))
+        return rows | {"agg": {"counts": _counts(topic, counted).read(as_of_ms)}}
     kind, _, key = topic.partition(":")
     if kind in POLLED_QUERIES:
         return _read_sampled_object(kind, key)
@@ -90,6 +94,11 @@ def read_snapshot(topic: str, filter_text: str, as_of_ms: int) -> dict[str, Any]
 @until_changed(period_ms=SLOW_REREAD_MS)
 def _latest_events() -> list[dict[str, Any]]:
     return [event.to_json() for event in read_recent_events()]
+
+
+@lru_cache(maxsize=VIEWS)
+def _counts(topic: str, counted: RowFilter) -> SharedStatistic:
+    return SharedStatistic(count_query(topic, counted), backoff_factor=POLL_BACKOFF_FACTOR)
 
 
 def _read_list(topic: str, filter_text: str, as_of_ms: int) -> dict[str, Any]:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from ..lists.filters import parse_filter
 from .changed_rows import ChangedRows
 from .detail_views import EventDrivenDetailView, PolledDetailView, TransactionDetailView
+from .list_counts import count_query, counted_filter
 from .list_views import EventDrivenListView, PolledListView
-from .polled_stats import COUNT_QUERIES, DOCUMENT_QUERIES, OverviewStats, PolledValue, document_view
+from .polled_stats import DOCUMENT_QUERIES, OverviewStats, PolledValue, document_view
 from .recent_events import RecentEvents
 from .sources import EVENT_DRIVEN_QUERIES, GRAMMARS, LIST_EVENTS, LIST_QUERIES, POLLED_QUERIES
 from .topics import (
@@ -45,7 +46,8 @@ def _open_list(name: str, filter_text: str, registry: ViewRegistry) -> FeedTopic
         view = EventDrivenListView(name, row_filter, LIST_QUERIES[name], LIST_EVENTS[name])
     else:
         view = PolledListView(name, row_filter, LIST_QUERIES[name])
-    counts = PolledValue(f"{name}-counts", COUNT_QUERIES[name])
+    counted = counted_filter(name, row_filter)
+    counts = PolledValue(f"{name}-counts", count_query(name, counted), key=str(counted))
     return ListTopic(name, registry.acquire(view), registry.acquire(counts))
 
 

@@ -146,6 +146,7 @@ class ListPage[Row, Cursor]:
             )
             error = message.format(seconds=f"{QUERY_S:g}", keys=self.fast_keys)
             status = HTTPStatus.SERVICE_UNAVAILABLE
+            context["retries"] = request.method == "GET" and "format" not in query
         response = self._render(
             request, address, context | {"error": error, "text": text[:FILTER_CHARS]}
         )

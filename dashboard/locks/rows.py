@@ -18,7 +18,7 @@ from django.utils.translation import pgettext_lazy
 from coordination.locks.core.types import ResourceKind
 from coordination.locks.observe.record_state import WaiterTimeouts
 from coordination.locks.observe.records import REFUSED_COMMIT, LockGrant, LockRefusal
-from coordination.security.redaction import redact
+from coordination.security.redaction import redact, redact_text
 from coordination.translatable import Text
 
 from ..format import labels
@@ -381,6 +381,9 @@ class LockGrantRow:
     @classmethod
     def from_record(cls, row: LockGrant) -> LockGrantRow:
         """Build the row from a `LockGrant` record."""
+        ended_at = row.ended_at
+        if ended_at is not None and row.ended == "expired":
+            ended_at = min(ended_at, row.until)  # The store notices only at the next request.
         return cls(
             token=row.token,
             mode=row.mode,
@@ -390,10 +393,10 @@ class LockGrantRow:
             granted_ms=epoch_ms(row.granted_at) or 0,
             until_ms=epoch_ms(row.until) or 0,
             renewals=row.renewals,
-            ended_ms=epoch_ms(row.ended_at),
+            ended_ms=epoch_ms(ended_at),
             ended=row.ended,
             actor=row.actor,
-            reason=row.reason,
+            reason=redact_text(row.reason),
             omitted=row.omitted,
         )
 
@@ -413,8 +416,10 @@ class LockGrantRow:
             return self.ended or "released"
         return "expired" if self.until_ms <= now_ms else "held"
 
-    def held_ms(self, now_ms: int) -> int:
-        """Return how long the grant was held, or has been held so far."""
+    def held_ms(self, now_ms: int) -> int | None:
+        """Return how long the grant was held, or has been held so far. None is unknown."""
+        if self.ended == "unseen":
+            return None
         return max(0, (self.end_at(now_ms) or now_ms) - self.granted_ms)
 
     @property

@@ -210,7 +210,10 @@ def _task_results(text: str, limit: int) -> Iterator[SearchResult]:
 
 def _celery_tasks(text: str, limit: int) -> Iterator[SearchResult]:
     if uses_celery_outbox():
-        for row in find_celery_task(text).rows[:1]:
+        task = find_celery_task(text)
+        if task.unreadable and not task.rows:
+            raise CoordinationError(f"These databases cannot be read: {task.unreadable}.")
+        for row in task.rows[:1]:
             yield SearchResult(
                 kind=_("Celery task"),
                 icon="send",

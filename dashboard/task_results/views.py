@@ -49,7 +49,6 @@ def task_result_list(request: HttpRequest) -> HttpResponse:
     try:
         database = listed_database(request, backends)
         elsewhere = [each.alias for each in backends.usable if each.database != database]
-        data = _script_data() | {"live_counts": database == backends.usable[0].database}
         discard_shared_rows()
         # The list's own query timeout covers only the database of the observer's records.
         with nullcontext() if database == records_alias() else statement_deadline(database):
@@ -58,7 +57,7 @@ def task_result_list(request: HttpRequest) -> HttpResponse:
                 backends=backends,
                 elsewhere=elsewhere,
                 search_notices=(),
-                data=data,
+                data=_script_data(),
                 denied=denied_actions(request),
             )
     except DatabaseError:

@@ -186,7 +186,7 @@ def _state_of(commit: TransactionProgress, *, is_stuck: bool = False) -> Transac
 @viewer_required
 def download_events(request: HttpRequest, gid: str) -> HttpResponse:
     """Return a transaction's events as a JSON download."""
-    rows: tuple[EventRow, ...] = event_queries.transaction_events(gid)
+    rows: tuple[EventRow, ...] = event_queries.transaction_events(gid, is_complete=True)
     if not rows:
         raise Http404(_("No transaction {gid} was found.").format(gid=gid))
     response = JsonResponse({"gid": gid, "events": [event.to_json() for event in rows]})

@@ -19,6 +19,7 @@ from coordination.admin_base.task_actions import (
     posted_task_ids,
 )
 from coordination.audit.actions import Action
+from coordination.audit.api import intervention
 from coordination.celery_outbox.core.states import DISCARDABLE, REPAIRABLE, CeleryState
 from coordination.celery_outbox.operator.databases import in_each
 from coordination.celery_outbox.operator.interventions import change_messages
@@ -68,8 +69,10 @@ def _change_tasks(attempt: ActionAttempt, ids: list[str]) -> ActionMessage:
     if len(task_ids) < len(ids):
         for using, error in located.errors.items():
             failure = StoreUnavailable(f"The database {using!r} has failed: {one_line(error)}")
-            attempt.record_refusal(failure)
-            raise failure from error
+            with intervention(
+                attempt.action, object=attempt.object, name=attempt.name, **attempt.audit
+            ):
+                raise failure from error
     outcome = change_messages(
         attempt.action,
         {using: list(rows) for using, rows in located.found.items() if rows},

@@ -347,7 +347,7 @@ def _describe_failing(task: str, params: Params) -> ProblemDescription:
     return ProblemDescription(
         with_detail(format_lazy(title, name=task), params.get("error", "")),
         effect,
-        _("Read the tracebacks in the log of Celery's workers, and fix the cause."),
+        _("Read the traceback on the page of a failed task, and fix the cause."),
         link=_link(_("View failing tasks"), state="failed,retried", task=task),
     )
 

@@ -26,6 +26,7 @@ from coordination.connections.django_db import application_name
 from coordination.connections.django_db.lifecycle import return_pooled_connections
 from coordination.exceptions import CoordinationError
 from coordination.kernel.settings.parser import missing_node
+from coordination.management.output import reserve_stdout
 from coordination.management.pending_migrations import wait_for_migrations
 from coordination.management.subcommands import load_subcommand, subcommand_names
 from coordination.runtime.children import exit_handlers
@@ -115,7 +116,7 @@ class Command(BaseCommand):
         if not options.get("once") and not wait_for_migrations(options["subcommand"]):
             return
         try:
-            with collect_results("command") as results:
+            with reserve_stdout(options), collect_results("command") as results:
                 status = load_subcommand(options["subcommand"]).handle(options)
             sys.stdout.flush()
         except (CoordinationError, *DATABASE_ERRORS) as error:

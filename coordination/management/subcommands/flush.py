@@ -61,6 +61,7 @@ def handle(options: Mapping[str, Any]) -> int:
                 Action.FLUSH_CACHE,
                 object="cache",
                 name=", ".join(selected),
+                ids=list(selected),
                 actor=system_user(),
                 reason=options["reason"],
             ) as record,

@@ -8,6 +8,7 @@ import { age, isReadFailing, lag, observer, polling, rail, feedStatus } from "./
 import { sourceStates } from "./live/sources.js";
 import { capped, duration, number, span, TIME_FORMATS } from "./format.js";
 import { t } from "./i18n.js";
+import "./parts/object_health.js";
 import "./parts/palette.js";
 import { html, render, Icon } from "./ui.js";
 

@@ -88,4 +88,4 @@ def test_a_node_is_drained_and_it_is_recorded_who_did_it(sessions: WriteMigrateC
     assert sessions.nodes() == []
     assert sessions.get("a") == 1
     done = Event.objects.filter(kind="cache.drained").order_by("id").values_list("actor", "data")
-    assert [(who, data["node"]) for who, data in done] == [("cleo", "elsewhere"), ("cleo", node)]
+    assert [(who, data["node"]) for who, data in done] == [("cleo", node)]

@@ -20,7 +20,7 @@ const total = (counts) => Object.entries(counts)
 // `idOf` and `before` identify and sort rows as the server does. `derive` and `widgets` are those of
 // `rowComponent()`. Rows are reordered at most once per `arrangeMs`. Other settings come from the
 // page's data.
-export function liveList({ idOf, before, derive, widgets, arrangeMs = 0, liveCounts = true }) {
+export function liveList({ idOf, before, derive, widgets, arrangeMs = 0 }) {
   if (!data.live) return;
   const Row = rowComponent({ derive, widgets });
   // Reading the signal here redraws only the row that changed.
@@ -97,11 +97,12 @@ export function liveList({ idOf, before, derive, widgets, arrangeMs = 0, liveCou
 
   function updateCounts(frame) {
     const counts = frame.agg.counts;
-    if (!liveCounts || !counts || Object.keys(counts).length === 0) return;
+    if (!counts || Object.keys(counts).length === 0) return;
     for (const facet of document.querySelectorAll("#facets a")) {
       const { key } = facet.dataset;
       const count = key === "" ? total(counts) : counts[key];
-      facet.querySelector(".n").textContent = count === undefined ? "" : formatCount(count);
+      const isUnknown = count === undefined || Object.values(counts).includes(null);
+      facet.querySelector(".n").textContent = isUnknown ? "" : formatCount(count);
     }
   }
 

@@ -77,11 +77,11 @@ const extent = (from, to) => ({ x: from, width: Math.max(BAR_MIN, to - from), so
 
 function titleOf({ token, owner }, how, end) {
   const [status] = shell.labels.grants[how] ?? shell.labels.grants.released;
-  return end === null ? t("Token {token}, {owner}: {status}", { token, owner, status })
+  return end === null || how === "unseen" ? t("Token {token}, {owner}: {status}", { token, owner, status })
     : t("Token {token}, {owner}: {status} at {time}", { token, owner, status, time: clock(end) });
 }
 
-const HUES = { held: "busy", released: "idle", expired: "wait", forced: "wait" };
+const HUES = { held: "busy", released: "idle", expired: "wait", forced: "wait", unseen: "unknown" };
 const REJECTED = {
   write: (values) => t("write with {token} rejected", values),
   commit: (values) => t("commit with {token} rejected", values),

@@ -11,7 +11,7 @@ function summarize({ status, problems, processes_confirmed, awaits_evidence }) {
   if (status === "unknown" && awaits_evidence) return t("The records have not caught up yet, so a problem could be hidden.");
   if (status === "unknown") return t("This page receives no current status from its server. Check the web process and the coordinator's database.");
   if (status === "ok" && !processes_confirmed) return t("Not every needed process has confirmed that it is running.");
-  if (status === "ok") return t("The needed processes are running, the servers respond, and no violation of a guarantee was found.");
+  if (status === "ok") return t("The needed processes are running, the servers respond, and no violation of a guarantee is open.");
   return status === "down"
     ? tn("Some work is not getting done. There is {count} problem.", "Some work is not getting done. There are {count} problems.", problems.length)
     : tn("{count} problem needs attention.", "{count} problems need attention.", problems.length);

@@ -76,8 +76,8 @@ function Grant({ grant }) {
   const end = endOf(grant, dataNow());
   const note = grant.actor ? `${grant.actor}: ${grant.reason}` : "";
   return html`<tr><td class="why pm mono main">${grant.owner}${note && html`<small>${note}</small>`}</td><td class="pa mono">${grant.token}</td>
-    <td class="mono"><${Time} ms=${grant.granted} format="ms" /></td><td class="mono">${end === null ? html`<span class="dim">–</span>` : html`<${Time} ms=${end} format="ms" />`}</td>
-    <td class="r pb mono">${span(Math.max(0, (end ?? dataNow()) - grant.granted))}</td><td class="r mono">${grant.waited === null ? "" : span(grant.waited)}</td>
+    <td class="mono"><${Time} ms=${grant.granted} format="ms" /></td><td class="mono">${end === null || how === "unseen" ? html`<span class="dim">–</span>` : html`<${Time} ms=${end} format="ms" />`}</td>
+    <td class="r pb mono">${how === "unseen" ? "–" : span(Math.max(0, (end ?? dataNow()) - grant.granted))}</td><td class="r mono">${grant.waited === null ? "" : span(grant.waited)}</td>
     <td class="ps"><span class="st" data-s=${hue}><${Icon} name=${icon} />${label}</span></td></tr>`;
 }
 

@@ -1,7 +1,7 @@
 """Finds the actions on one object in the audit log, for its pages and for searches.
 
 An entry refers to an object by its `name`, or mentions it in `before` or `after`, as a bulk action
-does. Migration 0105 indexes both ways, with the same expressions as here.
+does. Migration 0104 indexes both ways, with the same expressions as here.
 """
 
 from __future__ import annotations

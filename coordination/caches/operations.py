@@ -104,8 +104,6 @@ def invalidate(
         cache = get_cache(alias)
         if isinstance(cache, WriteBackCache):
             cache.tiers.require_readable()
-        data = {"key": key, "all_below": all_below, "reason": reason.strip()}
-        log_action("cache.invalidated", alias, actor=actor, data=data)
         if all_below:
             removed = _remove_prefix(cache, key)
         else:
@@ -114,6 +112,7 @@ def invalidate(
         record.after = asdict(removed)
         remaining = 0 if removed.is_complete else None
         record.counts = ActionCounts(changed=removed.values, remaining=remaining)
+        _log_effect("cache.invalidated", alias, actor=actor, **before, reason=reason.strip())
         logger.info("%d values of cache %s invalidated by %s", removed.values, alias, actor)
         return removed
 
@@ -135,9 +134,10 @@ def flush(alias: str, *, actor: str, reason: str) -> FlushResult:
                 f"Cache {alias!r} has no pending writes to flush, because it is not a "
                 "WriteBackCache."
             )
-        log_action("cache.flushed", alias, actor=actor, data={"reason": reason.strip()})
         flushed = flush_and_count(cache, wait_s=ACTION_TIMEOUT_S)
         report_flushes(record, [flushed])
+        if flushed.is_finished:
+            _log_effect("cache.flushed", alias, actor=actor, reason=reason.strip())
         return flushed
 
 
@@ -207,7 +207,7 @@ def drain(alias: str, node: str, *, actor: str, reason: str) -> None:
         _log_effect("cache.drained", alias, actor=actor, node=node, reason=reason.strip())
 
 
-def _log_effect(kind: str, alias: str, *, actor: str, **data: str) -> None:
+def _log_effect(kind: str, alias: str, *, actor: str, **data: object) -> None:
     """Add an action that has had its effect to the event feed. An error here does not undo it."""
     try:
         log_action(kind, alias, actor=actor, data=data)

@@ -33,7 +33,7 @@ class RejectedKey:
 def write_progress(cache: WriteBackCache, name: bytes) -> WriteProgress:
     """Return the progress of the key with this name in Redis. Can raise StoreUnavailable."""
     # In this order, because a flusher saves the rejection before it clears the journal.
-    if cache.tiers.values.is_unflushed([name]) == [True]:
+    if cache.tiers.journal_values.is_unflushed([name]) == [True]:
         return WriteProgress.UNFLUSHED
     rejections = dead_letters(cache).filter(key=storable_key(name))
     with database_reads(rejections.db):

@@ -190,7 +190,9 @@ RULES: Final[Mapping[Cause, _FindingRule]] = {
     Cause.DATABASE_UNREACHABLE: _rule(_STORE_PROBLEM, _stores_in_database),
     Cause.STORE_UNREACHABLE: _rule(_STORE_PROBLEM, _subject(ScopeKind.STORE)),
     Cause.CACHE_UNREACHABLE: _rule(pgettext_lazy("finding", "Redis problem"), _caches_on_server),
-    Cause.BROKER_UNREACHABLE: _rule(pgettext_lazy("finding", "Broker problem"), _always(_BROKER)),
+    Cause.BROKER_UNREACHABLE: _rule(
+        pgettext_lazy("finding", "Broker problem"), _always(_BROKER), _PROCESSES
+    ),
     Cause.ALL_PROCESSES_MISSING: _rule(_STOPPED, _PROCESSES),
     Cause.PREPARE_WORKER_MISSING: _MISSING_WORKER,
     Cause.FINISH_WORKER_MISSING: _MISSING_WORKER,

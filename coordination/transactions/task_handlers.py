@@ -183,7 +183,7 @@ def cancel_transaction(
     action, actor = Action.RESOLVE_TRANSACTION, callers.signer()
     with intervention(action, object="transaction", name=gid, actor=actor, reason=reason) as record:
         callers.require_action(action)
-        status = _cancel(gid, commit, f"{OPERATOR_REASON}{actor}: {reason}", actor=actor)
+        status = _cancel(gid, commit, f"{OPERATOR_REASON}{actor}: {reason}", actor=actor or "")
         record.after = {"outcome": status.outcome}
         record.counts = ActionCounts(changed=int(status.decided_now))
         if status.outcome is Outcome.COMMITTED:

@@ -123,7 +123,12 @@ def changes(key: str, cursor: HistoryCursor | None = None) -> HistoryPage[Counte
     Pages follow the feed's order, which is the only one that all shards and all batches share.
     """
     start = cursor or HistoryCursor(_UNOBSERVED + 1, "0")
-    params = {"counter": key, "place": start.position, "id": start.number, "limit": CHANGE_ROWS + 1}
+    params: dict[str, Any] = {
+        "counter": key,
+        "place": start.position,
+        "id": start.number,
+        "limit": CHANGE_ROWS + 1,
+    }
     with query_timeout() as using, connections[using].cursor() as query:
         query.execute(_CHANGES, params)
         rows = [dict(zip(_CHANGE_COLUMNS, row, strict=True)) for row in query.fetchall()]

@@ -25,7 +25,7 @@ REASON = "the import hangs, ticket 3390"
 
 
 def statuses(response):
-    return {each.action.name: each.status for each in response.context["results"]}
+    return {each.action.name: each.group for each in response.context["results"]}
 
 
 @pytest.fixture

@@ -4,14 +4,14 @@ An operator's decision is proposed to the register, the write-once value that ho
 """
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
 from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
-from coordination.audit.api import intervention
+from coordination.audit.api import RunningIntervention, intervention
 from coordination.audit.results import ONE_CHANGE, ActionCounts
 from coordination.connections.django_db import atomic_blocks, database
 from coordination.connections.django_db.database import Statement
@@ -21,7 +21,6 @@ from coordination.kernel.transaction_ids import is_gid
 from coordination.transactions.core.live_commit import LiveCommit
 from coordination.transactions.core.types import OPERATOR_REASON, Outcome
 from coordination.transactions.deciding import interventions, lookup
-from coordination.transactions.diagnostics.remaining_work import RemainingWorkCheck
 from coordination.transactions.execution import action_runner
 from coordination.transactions.participants import breakers
 from coordination.transactions.recovery import (
@@ -37,6 +36,9 @@ from coordination.transactions.stores.backends import store
 
 logger = logging.getLogger(__name__)
 
+
+type FinalCheck = Callable[[RunningIntervention], None]
+"""Adds to an action's result what it has left undone, as `RemainingWorkCheck` does."""
 
 RETRY_BATCH_SIZE = 200
 
@@ -72,7 +74,7 @@ class Resolution:
 
 
 def retry_now(
-    gids: Sequence[str], *, actor: str, reason: str, check: RemainingWorkCheck | None = None
+    gids: Sequence[str], *, actor: str, reason: str, check: FinalCheck | None = None
 ) -> int:
     """Finish the transactions `gids` as far as this process can, and request their other steps.
 
@@ -105,11 +107,11 @@ def retry_now(
         record.after = {"retried": retried}
         record.counts = ActionCounts(changed=retried)
         if check is not None:
-            check.add_to(record)
+            check(record)
         return retried
 
 
-def retry_all_now(*, actor: str, reason: str, check: RemainingWorkCheck | None = None) -> int:
+def retry_all_now(*, actor: str, reason: str, check: FinalCheck | None = None) -> int:
     """Reset every process's circuit breakers and retry all transactions, e.g. after an outage.
 
     Return the number of unfinished transactions. Otherwise like `retry_now`.
@@ -130,12 +132,12 @@ def retry_all_now(*, actor: str, reason: str, check: RemainingWorkCheck | None =
             after, record.after = gids[-1], {"retried": done}
         record.counts = ActionCounts(changed=done)
         if check is not None:
-            check.add_to(record)
+            check(record)
         return done
 
 
 def resolve(
-    gid: str, *, outcome: str, actor: str, reason: str, check: RemainingWorkCheck | None = None
+    gid: str, *, outcome: str, actor: str, reason: str, check: FinalCheck | None = None
 ) -> Resolution:
     """Commit or abort an undecided transaction on an operator's request.
 
@@ -166,7 +168,7 @@ def resolve(
         if resolution.outcome != requested:
             record.problem = f"The transaction was already {resolution.outcome}."
         if check is not None:
-            check.add_to(record)
+            check(record)
         return resolution
 
 
@@ -281,7 +283,7 @@ def acknowledge(gid: str, *, actor: str, reason: str) -> int:
 
 
 def resolve_orphan(
-    gid: str, *, outcome: str, actor: str, reason: str, check: RemainingWorkCheck | None = None
+    gid: str, *, outcome: str, actor: str, reason: str, check: FinalCheck | None = None
 ) -> int:
     """Commit or abort the leftover work of a transaction whose coordinator rows were lost.
 
@@ -318,7 +320,7 @@ def resolve_orphan(
         record.after = {"outcome": requested, "ended": ended}
         record.counts = ActionCounts(changed=ended)
         if check is not None:
-            check.add_to(record)
+            check(record)
         return ended
 
 

@@ -49,7 +49,7 @@ class RemainingWorkCheck:
     language: str | None = None
     found: RemainingWork = RemainingWork(locked=frozenset())
 
-    def add_to(self, record: RunningIntervention) -> None:
+    def __call__(self, record: RunningIntervention) -> None:
         """Fill `found`. An intervention that leaves rows locked has missed its aim."""
         if self.gid is None:
             self.found = of_all()

@@ -78,7 +78,8 @@ def test_it_changes_only_what_the_operator_has_confirmed(monkeypatch):
         store_messages("held")
 
     monkeypatch.setattr("sys.stdin", TypingOperator("yes\n", meanwhile))
-    run("--discard", *CONFIRMED[:2])
+    with pytest.raises(CommandError, match="Partly done: 1 changed, 1 skipped"):
+        run("--discard", *CONFIRMED[:2])
 
     assert states() == ["discarded", "held", "sent"]
 

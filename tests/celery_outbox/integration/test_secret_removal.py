@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import pytest
 from celery import signals
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.db import transaction
 from kombu import serialization
 
@@ -252,7 +252,8 @@ def test_pages_say_why_and_no_action_sends_the_task(worker, tasks, capsys):
     admin = client.get(f"/admin/coordination/celerymessage/{row('task').pk}/change/").text
     refusal = client.post("/celery-tasks/resend", form, follow=True).text
     arguments = ("--state=failed", "--send-again", f"--reason={reason}", "--no-input")
-    call_command("concord", "celery-tasks", *arguments)
+    with pytest.raises(CommandError, match="1 skipped"):
+        call_command("concord", "celery-tasks", *arguments)
 
     for text in page, admin:
         assert ("cannot be sent again" in text, "set ENCRYPTION" in text) == (True, True)

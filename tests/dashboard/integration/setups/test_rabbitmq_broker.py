@@ -94,3 +94,4 @@ def test_a_queue_with_workers_names_the_outage_too(ada, site, proxy):
         page = ada.open("/workers/")
 
     assert "Broker problem" in page.text(page.row("bank.call", "#queues"))
+    assert "broker" in page.text("object-health.notes")

@@ -154,7 +154,7 @@ def test_task_that_cannot_be_retried_does_not_hold_up_the_others(client, databas
     assert text.startswith("Enqueued 2 tasks again.")
     assert "removed" in text
     assert cancelled(database) == {ids[1]}
-    assert [entry.status for entry in outcomes()] == ["done"]
+    assert [entry.status for entry in outcomes()] == ["partly_done"]
 
 
 @pytest.mark.parametrize("form", [{}, {"ids": "a\0"}, {"ids": "gone"}, {"matching": "status:x"}])

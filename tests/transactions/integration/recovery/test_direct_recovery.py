@@ -84,7 +84,11 @@ def assert_free(balance):
 def test_command_frees_the_rows(kill_at, flag, step, balance):
     gid = kill_at(step)
 
-    resolve(gid, flag)
+    if (flag, step) == ("--abort", DECIDED):
+        with pytest.raises(CommandError, match="already committed"):
+            resolve(gid, flag)
+    else:
+        resolve(gid, flag)
 
     assert_free(balance)
     assert task_handlers.transaction_status(gid)["applied"]

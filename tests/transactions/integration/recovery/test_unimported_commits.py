@@ -59,7 +59,8 @@ def resolve(*arguments):
 
 def test_ended_commit_is_known_at_once(admin_client):
     assert resolve(pay(), "--explain")["outcome"] == "committed"
-    assert resolve(pay(), "--abort")["outcome"] == "committed"
+    with pytest.raises(CommandError, match="already committed"):
+        resolve(pay(), "--abort")
     assert resolve(pay(), "--retry")["retried"] == 0
     assert task_handlers.transaction_status(pay(), results=True)["results"] == [None, None]
     assert task_handlers.cancel_transaction(pay())["applied"]
@@ -179,7 +180,8 @@ def test_orphan_follows_the_record_of_another_database(tmp_path):
     gid = abandon(DECIDED, tmp_path, THREE)
 
     with restored("default"):
-        assert [orphan["outcome"] for orphan in resolve("--orphan")["orphans"]] == [None]
+        with pytest.raises(CommandError, match="0 changed, 0 skipped, 1 remaining"):
+            resolve("--orphan")
         execute("bank_a", f"COMMIT PREPARED '{prepared('bank_a')[0]}'")
         with pytest.raises(CommandError, match="a record shows that it was committed"):
             resolve(gid, "--orphan", "--abort")

@@ -67,7 +67,7 @@ def pause(attempt: ActionAttempt, queue: QueueRef) -> ActionMessage:
     if not publishing:
         text = _("Paused consuming. Consumers can still settle messages in flight.")
     elif not consuming:
-        text = _("Paused publishing. Queued messages are still delivered.")
+        text = _("Paused publishing. That does not stop the delivery of queued messages.")
     else:
         text = _("Paused publishing and consuming. Consumers can still settle messages in flight.")
     return ActionMessage(text)

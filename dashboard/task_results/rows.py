@@ -80,6 +80,11 @@ class TaskResultRow:
         return "failed" if self.state in FAILED_STATES else self.state
 
     @property
+    def was_lost(self) -> bool:
+        """Whether `finished_ms` is only the time at which the worker's heartbeat expired."""
+        return self.state == "failed" and bool(self.attempted_ms) and self.duration_ms is None
+
+    @property
     def enqueued_ms(self) -> int:
         return self.enqueued_us // 1000
 

@@ -19,7 +19,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from coordination import conf
 from coordination.audit.api import collect_results
-from coordination.audit.results import EXIT_COULD_NOT_RUN
+from coordination.audit.results import EXIT_COULD_NOT_RUN, ActionResult
 from coordination.celery_support import application
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db import application_name
@@ -115,12 +115,14 @@ class Command(BaseCommand):
     def _run_subcommand(self, options: dict[str, Any]) -> None:
         if not options.get("once") and not wait_for_migrations(options["subcommand"]):
             return
+        results: list[ActionResult] = []
         try:
             with reserve_stdout(options), collect_results("command") as results:
                 status = load_subcommand(options["subcommand"]).handle(options)
             sys.stdout.flush()
         except (CoordinationError, *DATABASE_ERRORS) as error:
-            raise CommandError(str(error), returncode=EXIT_COULD_NOT_RUN) from error
+            of_action = max((result.exit_status for result in results), default=0)
+            raise CommandError(str(error), returncode=of_action or EXIT_COULD_NOT_RUN) from error
         except BrokenPipeError:
             # The reader (`head`, for example) closed the pipe. Redirect stdout so that the flush at
             # exit does not fail again.

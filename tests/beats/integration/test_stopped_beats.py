@@ -135,8 +135,9 @@ def test_an_outage_explains_only_a_beat_that_it_holds_up(server, is_stuck, expec
 def test_the_command_dismisses_only_a_stopped_beat(capsys):
     beat = SteppedBeat("hourly").step()
     beat_id = CeleryBeat.objects.get().id
-    with pytest.raises(CommandError, match="No beat with the id"):
+    with pytest.raises(CommandError, match="No beat with the id") as raised:
         call_command("concord", "beats", "--dismiss", beat_id, *REASON)
+    assert raised.value.returncode == 1
     age_records(100)
     with pytest.raises(SystemExit):
         call_command("concord", "beats")

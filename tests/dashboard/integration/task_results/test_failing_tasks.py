@@ -106,3 +106,4 @@ def test_running_task_shows_its_age_and_a_lost_one_its_error(client, database):
 
     assert [row.error for row in rows(page)] == ["WorkerVanished", ""]
     assert "for 2 h" in page.text
+    assert "Counted as lost" in client.get(f"/task-results/{rows(page)[0].id}/").text

@@ -39,12 +39,18 @@ _MENTIONS: Final = (
     " || jsonb_path_query_array(%(before)s, '$.only')"
     " || jsonb_path_query_array(%(before)s, '$.op')"
     " || jsonb_path_query_array(%(before)s, '$.queue')"
+    " || jsonb_path_query_array(%(before)s, '$.source')"
     " || jsonb_path_query_array(%(before)s, '$.to')"
+    " || jsonb_path_query_array(%(after)s, '$.bulk_operations.keyvalue().key', '{}', true)"
     " || jsonb_path_query_array(%(after)s, '$.changed_ids[*][*]')"
     " || jsonb_path_query_array(%(after)s, '$.result_id')"
 )
 # A task of Django's is a message in a queue, and a schedule enqueues it.
-_ENTRY_OBJECTS: Final = {"task": ("task", "queue", "schedule"), "message": ("queue", "task")}
+_ENTRY_OBJECTS: Final = {
+    "task": ("task", "queue", "schedule"),
+    "message": ("queue", "task"),
+    "transaction": ("transaction", "violation"),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +80,7 @@ def read_trail(
     actions = _candidates(using, subject).alias(time=Coalesce("at", "at"))
     if not may_audit:
         actions = actions.exclude(final_status__in=REJECTED)
-    ops = _bulk_ops(using, names) if subject.kind in _ENTRY_OBJECTS else []
+    ops = _bulk_ops(using, names) if subject.kind in ("task", "message") else []
     named = actions.alias(name_start=_NameStart("name")).filter(
         object=subject.kind, name_start__in=[name[:_NAME_CHARS] for name in names], name__in=names
     )
@@ -160,7 +166,8 @@ def _for_object(row: Mapping[str, Any], ops: Collection[str]) -> dict[str, Any]:
         status = UNCHANGED
     else:
         status = row["final_status"]
-    is_bulk = bool(row["is_selected"]) or before.get("op") in ops or before.get("count", 1) != 1
+    own_ops = {before.get("op"), *row["short_after"].get("bulk_operations", ())}
+    is_bulk = bool(row["is_selected"]) or not own_ops.isdisjoint(ops) or before.get("count", 1) != 1
     states = {"final_before": before, "final_after": row["short_after"]}
     return {**row, **states, "object_status": status, "is_bulk": is_bulk}
 

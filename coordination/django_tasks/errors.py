@@ -25,7 +25,7 @@ class TaskExpired(Exception):
 
 
 class TaskDiscarded(Exception):
-    """The task's message was purged, has expired or was lost before the task ran."""
+    """The task's message was purged or moved, has expired or was lost before the task ran."""
 
 
 class TaskDeadLettered(Exception):

@@ -11,7 +11,9 @@ MENTIONS = """USING gin ((
     || jsonb_path_query_array(before, '$.only')
     || jsonb_path_query_array(before, '$.op')
     || jsonb_path_query_array(before, '$.queue')
+    || jsonb_path_query_array(before, '$.source')
     || jsonb_path_query_array(before, '$.to')
+    || jsonb_path_query_array(after, '$.bulk_operations.keyvalue().key', '{}', true)
     || jsonb_path_query_array(after, '$.changed_ids[*][*]')
     || jsonb_path_query_array(after, '$.result_id')
 ) jsonb_path_ops) WITH (fastupdate = off)"""

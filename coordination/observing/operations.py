@@ -32,11 +32,13 @@ def acknowledge(violations: Sequence[int], *, actor: str, reason: str) -> int:
         require_reason(reason)
         actor, reason = note_text(actor, what="actor"), note_text(reason, what="reason")
         using = conf.current().transactions.using
-        selected = Violation.objects.using(using).filter(id__in=violations)
+        selected = Violation.objects.using(using).filter(id__in=violations, acknowledged_at=None)
         with read_committed(using):
-            count = selected.filter(acknowledged_at__isnull=True).update(
+            subjects = set(selected.select_for_update().values_list("gid", flat=True))
+            count = selected.update(
                 acknowledged_at=Now(), acknowledged_by=actor, acknowledged_reason=reason
             )
         record.after = {"acknowledged": count}
+        record.changed_ids = sorted(subjects)
         record.counts = ActionCounts(changed=count)
         return count

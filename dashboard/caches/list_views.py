@@ -32,6 +32,7 @@ class CacheListItem:
     reads_per_s: float | None
     hit_share: float | None
     stale_us: int | None
+    unflushed: int | None
 
     @classmethod
     def at(cls, row: CacheRow, freshness: Freshness) -> CacheListItem:
@@ -45,6 +46,7 @@ class CacheListItem:
             reads_per_s=row.reads_per_s if is_known else None,
             hit_share=row.hit_share if is_known else None,
             stale_us=row.stale_us if is_known and was_read else None,
+            unflushed=row.journal["journal"] if is_known and row.journal else None,
         )
 
     @property
@@ -55,6 +57,7 @@ class CacheListItem:
             "reads_per_s": self.reads_per_s,
             "hit_share": self.hit_share,
             "stale_us": self.stale_us,
+            "unflushed": self.unflushed,
         }
 
 
@@ -68,7 +71,7 @@ _CACHES: Final[MemoryTable[CacheListItem]] = MemoryTable(
         "local_hit_rate": lambda item: item.hit_share,
         "observed_staleness_us": lambda item: item.stale_us,
         "max_staleness_ms": lambda item: item.row.max_staleness_ms,
-        "unflushed_writes": lambda item: item.row.journal["journal"] if item.row.journal else None,
+        "unflushed_writes": lambda item: item.unflushed,
         "local_copies": lambda item: item.row.copies,
         "processes": lambda item: len(item.row.processes),
     },

@@ -22,7 +22,8 @@ from coordination.workers.types import ProcessStatus
 from ..counters import queries as counter_queries
 from ..database import aggregate_each, count_of, query_timeout
 from ..event_log.changes import until_changed
-from ..limits import SIDE_READ_S
+from ..format.timestamps import epoch_ms
+from ..limits import CACHE_SILENT_MS, SIDE_READ_S
 from ..lists.conditions import time_at
 from ..wait_graph import queries as wait_graph_queries
 from ..workers import queries as worker_queries
@@ -175,20 +176,22 @@ def _per_second(count: int | None) -> float | None:
 @until_changed("caches")
 def _cache_figures(as_of_ms: int) -> tuple[Figure, ...]:
     with query_timeout() as using:
-        journals = list(CacheRecord.objects.using(using).values_list("journal", flat=True))
-        if not journals:
+        records = list(CacheRecord.objects.using(using).values_list("journal", "seen_at"))
+        if not records:
             return ()
         buckets = CacheBucket.objects.using(using).filter(_rate_window("start", as_of_ms))
         recent = buckets.aggregate(
             local=Sum("hits", default=0), remote=Sum("fetched", default=0), stale=Max("stale_us")
         )
     reads = recent["local"] + recent["remote"]
-    unflushed = [journal["journal"] for journal in journals if journal]
+    journals = [(journal, epoch_ms(seen_at) or 0) for journal, seen_at in records if journal]
+    is_known = all(as_of_ms - seen_ms <= CACHE_SILENT_MS for _journal, seen_ms in journals)
+    unflushed = sum(journal["journal"] for journal, _seen_ms in journals) if is_known else None
     return (
         Figure(_("Reads"), _per_second(reads), "rate"),
         Figure(_("Local hit rate"), 100 * recent["local"] / reads if reads else None, "percent"),
         Figure(_("Highest staleness"), recent["stale"], "micros"),
-        *([Figure(_("Unflushed writes"), sum(unflushed))] if unflushed else ()),
+        *([Figure(_("Unflushed writes"), unflushed)] if journals else ()),
     )
 
 

@@ -65,6 +65,8 @@ class TaskResultDetail:
     retries: int
     ending: str
     """Why the task ended, if the cause was not a failed attempt."""
+    was_discarded: bool
+    """Whether the task ended because its message was gone."""
     error: str
     """The class and message of the error, if the task has failed or waits for a retry."""
     stop_request: str
@@ -109,6 +111,7 @@ def _detail(stored: Any) -> TaskResultDetail:
         message_id=stored.message_id,
         retries=stored.retries,
         ending=redact_traceback(ending),
+        was_discarded=bool(ending) and errors[-1]["exception_class_path"] == path_of(TaskDiscarded),
         error=_latest_error(errors) if row.state in ("retrying", "failed") else "",
         stop_request=redact_text(stored.stop_request or ""),
         progress=progress_bar(stored, values.secrets),

@@ -47,6 +47,8 @@ class TotalPanel:
         branches = ngettext_lazy(
             "{amount}, {count} prepared branch", "{amount}, {count} prepared branches", prepared
         )
+        is_lost = state == "wait" and not prepared
+        label = _("Unaccounted for") if is_lost else _("In flight between the databases")
         return [
             {
                 "label": _("Total of both databases"),
@@ -58,9 +60,9 @@ class TotalPanel:
                 "state": state,
             },
             {
-                "label": _("In flight between the databases"),
+                "label": label,
                 "value": format_lazy(branches, amount=in_flight, count=prepared),
-                "state": "busy" if now.in_flight or prepared else "idle",
+                "state": "wait" if is_lost else "busy" if now.in_flight or prepared else "idle",
             },
             *(
                 {

@@ -55,8 +55,8 @@ class QueueReconciler:
 
     def _end_tasks(self, receipts: Mapping[str, str], whereabouts: Whereabouts) -> int:
         why = (
-            f"Its message has left queue {self._queue.name!r}: it was purged, has expired or was "
-            "lost."
+            f"Its message has left queue {self._queue.name!r}: it was purged or moved, has "
+            "expired or was lost."
         )
         ended = self._end(whereabouts.gone, receipts, TaskEvent.DISCARD, why)
         ended += self._end(whereabouts.gone, receipts, TaskEvent.ABANDON, why)

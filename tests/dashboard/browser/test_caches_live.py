@@ -10,6 +10,7 @@ from coordination.membership.api import Membership
 from dashboard import limits
 from dashboard.caches import queries
 from dashboard.format.timestamps import now_ms
+from dashboard.overview.figures import read_figures
 from tests.support.dashboard.browser.pages import MARKS, OpenTab, live
 from tests.support.dashboard.caches import ago, cache_operator, figures, process, record
 from tests.support.dashboard.transactions import observe
@@ -61,6 +62,32 @@ def test_cache_whose_redis_is_silent_shows_no_read_rate(
         row.seen_at = row.heard_at = ago(-600)
         row.save()
         expect(reads).to_have_text("0/s")
+
+
+def test_cache_whose_redis_is_silent_shows_no_count_of_its_journal(web, open_tab, transactional_db):
+    observe()
+    places = {
+        "acknowledged": 9,
+        "database": 2,
+        "journal": 7,
+        "dead": 0,
+        "missing": 0,
+        "oldest_s": 1,
+    }
+    row = record("visits", policy="write-back", seen_at=ago(600), journal=places)
+    (overview,) = (group for group in read_figures(now_ms()) if group.page == "caches")
+    assert overview.figures[-1].value is None
+    with open_tab(web, viewer()) as page:
+        live(page, "/caches/visits/")
+        expect(page.locator("#journal")).to_have_text("The journal cannot be counted right now.")
+        live(page, "/caches/")
+        counts = [page.locator("#stats .v").nth(3), page.locator("#rows td:last-child")]
+        for count in counts:
+            expect(count).to_have_text("\N{EN DASH}")
+        row.seen_at = row.heard_at = ago(-600)
+        row.save()
+        for count in counts:
+            expect(count).to_have_text("7")
 
 
 @pytest.mark.live_page("ring")

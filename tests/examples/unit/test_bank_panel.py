@@ -55,6 +55,17 @@ def test_a_gap_that_stays_asks_for_attention_and_a_whole_total_ends_it():
     assert states == ["ok", "busy", "wait", "ok", "busy"]
 
 
+def test_a_gap_that_stays_without_a_prepared_branch_is_not_in_flight():
+    clock = FakeClock()
+    panel = TotalPanel(clock)
+    panel.describe(total_with(missing=500), prepared=0)
+    clock.now += MATCH_WITHIN_S + 1
+
+    row = panel.describe(total_with(missing=500), prepared=0)[1]
+
+    assert (row["label"], row["state"]) == ("Unaccounted for", "wait")
+
+
 def test_a_bank_without_accounts_proves_nothing():
     rows = TotalPanel().describe(total_with(missing=0, accounts=0), prepared=0)
 

@@ -27,12 +27,13 @@ export function Headline() {
 const Affected = ({ objects }) => html`<ul class="affected" aria-label=${t("Affected objects")}>${objects.map(({ kind, key, name }) => html`<li key=${kind + key}>
   <a href=${objectUrl(kind, key)} title=${name}><span>${name}</span>${kind === "transaction" && html` <b>${tail(key)}</b>`}</a></li>`)}</ul>`;
 
+// The time is that of the problem, whose severity may have changed since.
 function Problem({ problem }) {
   const { cause, status, title, since, effect, affected, fix, command, link } = problem;
   const [label, icon, hue] = status === "ok" ? [t("Notice"), "info", "idle"] : shell.labels.health[status];
   return html`<li class="problem" data-cause=${cause} data-s=${hue}><${Icon} name=${icon} />
     <div class="what"><header><h2>${title}</h2><span class="st" data-s=${hue}>${label}</span>
-      ${since !== null && html`<time datetime=${new Date(since).toISOString()} title=${new Date(since).toISOString()}>${t("for {duration}", { duration: duration(now.value - since) })}</time>`}</header>
+      ${since !== null && html`<time datetime=${new Date(since).toISOString()} title=${new Date(since).toISOString()}>${t("began {duration} ago", { duration: duration(now.value - since) })}</time>`}</header>
       <p>${effect}</p>${affected.length > 0 && html`<${Affected} objects=${affected} />`}</div>
     <div class="fix"><p>${fix}</p>${command && html`<${Command} text=${command} />`}${link && html`<a class="btn" href=${problemUrl(link)}>${link.label}</a>`}</div></li>`;
 }

@@ -8,7 +8,7 @@ import { BOUND, hitShare, LAG, most, readRate, readsOf, recent, STALE } from "..
 import { percent, summarize } from "../cache/summary.js";
 import { duration, figure, number, span, micros } from "../format.js";
 import { t, tn } from "../i18n.js";
-import { dataNow } from "../live/freshness.js";
+import { dataNow, dataStale } from "../live/freshness.js";
 import { subscribe } from "../live/socket.js";
 import { Topic } from "../live/topic.js";
 import { setUpCopyLink } from "../parts/copy.js";
@@ -55,6 +55,7 @@ const BALANCE = [["database", t("In the database")], ["journal", t("In the journ
 // The balance of a write-back cache. Every acknowledged write must be in one of these places.
 function Journal() {
   const { journal } = row.value;
+  if (state.value === "unknown" || dataStale.value) return html`<p class="dim">${t("The journal cannot be counted right now.")}</p>`;
   const lines = BALANCE.filter(([word]) => journal[word] || word !== "dead");
   return html`<dl class="sheet">${lines.map(([word, text]) => html`<div><dt>${text}</dt><dd>${number(journal[word])}</dd></div>`)}
     <div class="sum"><dt>${t("Acknowledged")}</dt><dd>${number(journal.acknowledged)}</dd></div>

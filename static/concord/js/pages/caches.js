@@ -16,6 +16,8 @@ import { HistoryCharts } from "../parts/history_chart.js";
 import { selectable } from "../parts/selection.js";
 import { cacheUrl, Fragment, html, mount } from "../ui.js";
 
+const isKnown = (row) => !dataStale.value && stateNow(row) !== "unknown";
+
 // The value of each sortable column, or null. Mirrors `dashboard/caches/list_views.py`.
 const VALUES = {
   name: (row) => row.id,
@@ -24,7 +26,7 @@ const VALUES = {
   reads: (row) => (stateNow(row) === "unknown" ? null : readRate(recent(row, shell))),
   hit_rate: (row) => hitShare(recent(row, shell)),
   staleness: (row) => (sum(row.buckets, HITS) ? most(row.buckets, STALE) : null),
-  unflushed: (row) => row.journal?.journal ?? null,
+  unflushed: (row) => (isKnown(row) ? row.journal?.journal ?? null : null),
 };
 
 const rows = signal(data.rows);
@@ -49,25 +51,25 @@ function Stats() {
   const unproven = rows.value.filter((row) => ["unknown", "gap"].includes(stateNow(row)));
   const journals = rows.value.map((row) => row.journal).filter(Boolean);
   const oldest = Math.max(0, ...journals.map((each) => each.oldest_s)) * 1000;
+  const areJournalsKnown = rows.value.every((row) => !row.journal || isKnown(row));
   const missRate = ifFresh(percent(total ? sum(some, ABSENT) / total : null));
   return html`<${Fragment}>
     <${Stat} label=${t("Local hit rate")} value=${ifFresh(percent(hitShare(some), ""))} unit="%" note=${tn("{count} cache", "{count} caches", rows.value.length)} spark=${all.filter(readsOf).map((bucket) => hitShare([bucket]))} />
     <${Stat} label=${t("Reads")} value=${ifFresh(figure(readRate(some)))} unit=${t("/s")} note=${t("miss rate {share}", { share: missRate })} spark=${all.map(readsOf)} />
     <${Stat} label=${t("Staleness violations")} value=${number(above)} note=${t("reads staler than promised")} hue=${above ? "wait" : ""} />
-    ${journals.length ? html`<${Stat} label=${t("Unflushed writes")} value=${number(journals.reduce((count, each) => count + each.journal, 0))} note=${t("oldest {age}", { age: duration(oldest) })} hue=${oldest > shell.unflushed_ms ? "wait" : ""} />`
+    ${journals.length ? html`<${Stat} label=${t("Unflushed writes")} value=${areJournalsKnown ? number(journals.reduce((count, each) => count + each.journal, 0)) : "–"} note=${areJournalsKnown ? t("oldest {age}", { age: duration(oldest) }) : t("unknown")} hue=${oldest > shell.unflushed_ms ? "wait" : ""} />`
       : html`<${Stat} label=${t("Invalidation lag")} value=${ifFresh(micros(Math.max(0, ...rows.value.map((row) => most(row.buckets, LAG)))))} note=${t("highest in 5 min")} />`}
     <${Stat} icon=${unproven.length ? "unknown" : ""} label=${t("Unverified caches")} value=${ifFresh(number(unproven.length))} note=${dataStale.value ? t("unknown") : unproven.map((row) => row.id).join(", ") || t("all are reporting")} /><//>`;
 }
 
 function derive(row) {
-  const state = stateNow(row);
-  const isKnown = !dataStale.value && state !== "unknown";
   return {
     url: cacheUrl(row.id),
-    state,
-    reads_per_s: isKnown ? VALUES.reads(row) : null,
-    hit_share: isKnown ? VALUES.hit_rate(row) : null,
-    stale_us: isKnown ? VALUES.staleness(row) : null,
+    state: stateNow(row),
+    reads_per_s: isKnown(row) ? VALUES.reads(row) : null,
+    hit_share: isKnown(row) ? VALUES.hit_rate(row) : null,
+    stale_us: isKnown(row) ? VALUES.staleness(row) : null,
+    unflushed: VALUES.unflushed(row),
   };
 }
 

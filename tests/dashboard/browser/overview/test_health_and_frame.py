@@ -58,7 +58,7 @@ def test_problems_come_first_with_their_fixes(web, open_tab):
         problem = page.locator("[data-cause=prepare_worker_missing]")
         # The web process may still report the worker as missing from before the heartbeats were
         # written. That problem has no duration, and its element is about to be removed.
-        expect(problem.locator("time")).to_contain_text("for 1 min")
+        expect(problem.locator("time")).to_contain_text("began 1 min")
         problem.get_by_role("status").evaluate(RECORD_FEEDBACK)
         problem.get_by_label("Copy the command").click()
         expect(problem.get_by_role("status")).to_have_attribute("data-shown", "Copied")

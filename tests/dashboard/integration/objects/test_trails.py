@@ -2,12 +2,14 @@
 
 import re
 import secrets
+from datetime import timedelta
 from html import unescape
 
 import pytest
 from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.db import connection, transaction
+from django.utils import timezone
 
 from coordination import counter, lock, queue
 from coordination.admin_base import windows
@@ -21,7 +23,11 @@ from coordination.django_tasks.schedule.operations import pause_schedule
 from coordination.django_tasks.tables import TaskRow
 from coordination.health.api import read_health
 from coordination.health.causes import Cause
+from coordination.observing.operations import acknowledge
+from coordination.observing.records import Violation
 from coordination.queues import operations as queue_operations
+from coordination.queues import selection
+from coordination.queues.actions import posted_selection
 from coordination.queues.app_modules import TASK_MODULES
 from coordination.queues.bulk.tables import BulkAction
 from coordination.transactions.operations import retry_now
@@ -36,6 +42,7 @@ from tests.support.dashboard.trails import history_pages, trail_of
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
+from tests.support.django_tasks.follow_up_tasks import sweep
 from tests.support.django_tasks.task_queues import backend, database, name
 from tests.support.observing.observer_steps import observe_once
 from tests.support.queues.stores import postgresql_queues
@@ -174,6 +181,47 @@ def test_a_purged_message_leads_to_the_purge(root, postgresql_queues, caller):
     assert "alice: the holder is stuck" in item
     assert trail_of(root.get(message_url("database", later)).text) == []
     assert found(root, last) == ["purge_queue"]
+
+
+def test_a_redrive_is_on_the_pages_of_its_messages_and_their_queue(root, postgresql_queues):
+    mail = queue(f"mail:{secrets.token_hex(4)}", using="database")
+    message = mail.publish("invoice")
+    mail.reserve()[0].reject()
+    place = queue_operations.QueueRef(store="database", name=mail.name)
+    chosen = posted_selection(place, {"scope": "dead_letters"})
+    chosen = selection.preview(chosen, BulkAction.REDRIVE).selection
+
+    selection.apply(chosen, BulkAction.REDRIVE, op=secrets.token_hex(8), at_most=1, **WHO)
+
+    observe_once()
+    (item,) = trail_of(root.get(message_url("database", message)).text)
+    assert re.match("Redrive .* Done bulk action", item)
+    assert trail_of(root.get(queue_url("database", mail.name)).text)[0].startswith("Redrive")
+
+
+def test_a_task_whose_message_was_moved_is_not_said_to_need_a_retry(viewer, database, name):
+    (id_,) = scheduled(name, "reminder")
+    database.queue(name).move(f"parking:{name}", **WHO)
+    TaskRow.objects.update(enqueued_at=timezone.now() - timedelta(hours=1))
+
+    sweep(database)
+
+    page = viewer.get(f"/task-results/{id_}/").text
+    assert "or if its message returns to the queue" in page
+    assert "it was purged or moved" in page
+
+
+def test_an_acknowledged_violation_is_on_its_transactions_page(viewer, database, name):
+    (gid,) = create_site(database, name)["transaction"]
+    violation = Violation.objects.create(
+        verdict="atomicity", gid=gid, kind="heuristic", branch_seq=9
+    )
+
+    acknowledge([violation.pk], **WHO)
+
+    (item,) = trail_of(viewer.get(f"/transactions/{gid}/").text)
+    assert item.startswith("Acknowledge violations")
+    assert item.endswith("alice: the holder is stuck")
 
 
 def test_a_locks_page_says_who_forced_it_and_hides_refusals_from_a_viewer(root, viewer):

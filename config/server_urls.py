@@ -5,7 +5,6 @@ URL is therefore parsed as a store's would be, and Celery gets the parts as sepa
 """
 
 import os
-import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -16,7 +15,7 @@ from environ import Env
 
 from coordination.connections.rabbitmq.address import address_of
 from coordination.connections.redis.address import is_redis, parse_sentinel_url
-from coordination.connections.redis.options import TLS_OPTIONS, ConnectionOptions, parse_options
+from coordination.connections.redis.opener import RedisOpener
 from coordination.kernel.settings.values import REDIS_SCHEMES
 from coordination.kernel.urls import (
     MALFORMED,
@@ -99,23 +98,25 @@ def celery_redis(url: str) -> CeleryServer:
     if not is_redis(url):
         raise ValueError(f"The value {wrong_scheme(url, REDIS_SCHEMES)}")
     sentinel = parse_sentinel_url(url)
-    options = parse_options(sentinel.location if sentinel else url)
-    login, tls = _login(options.username, options.password), _redis_tls(options)
+    opener = RedisOpener.of_url(url)
+    options, tls = opener.arguments, _redis_tls(opener)
+    login = _login(options.get("username") or "", options.get("password") or "")
     query = [pair for pair in parse_qsl(split_url(url).query) if pair[0] == "credential_provider"]
-    if options.scheme == "unix":
-        query.append(("virtual_host", str(options.database)))
-        path = quote(options.socket["path"])
+    if "path" in options:
+        query.append(("virtual_host", str(options["db"])))
+        path = quote(options["path"])
         return CeleryServer(f"redis+socket://{login}{path}?{urlencode(query)}")
-    tail = f"/{options.database}{'?' if query else ''}{urlencode(query)}"
+    tail = f"/{options['db']}{'?' if query else ''}{urlencode(query)}"
     if sentinel is None:
-        return CeleryServer(f"{options.scheme}://{login}{hosts_of(split_url(url))}{tail}", tls)
+        parts = split_url(url)
+        return CeleryServer(f"{parts.scheme}://{login}{hosts_of(parts)}{tail}", tls)
     urls = [f"sentinel://{login}{hosts_of(split_url(each))}{tail}" for each in sentinel.sentinels]
-    first = parse_options(sentinel.sentinels[0])
+    first = opener.sentinels[0]
     arguments = {
-        "username": first.username or None,
-        "password": first.password or None,
+        "username": first.arguments.get("username"),
+        "password": first.arguments.get("password"),
         "socket_timeout": 2,  # a silent Sentinel must leave time for the next one
-        "ssl": first.scheme == "rediss",
+        "ssl": first.uses_tls,
         **(_redis_tls(first) or {}),
     }
     return CeleryServer(
@@ -153,11 +154,6 @@ def _login(user: str, password: str) -> str:
     return f"{quote(user, safe='')}:{quote(password, safe='')}@" if user or password else ""
 
 
-def _redis_tls(options: ConnectionOptions) -> dict[str, Any] | None:
-    if options.scheme != "rediss":
-        return None
-    tls: dict[str, Any] = {"ssl_cert_reqs": ssl.CERT_REQUIRED, "ssl_check_hostname": True}
-    tls |= {name: value for name, value in options.socket.items() if name in TLS_OPTIONS}
-    if tls["ssl_cert_reqs"] == ssl.CERT_NONE:
-        tls["ssl_check_hostname"] = False
-    return tls
+def _redis_tls(opener: RedisOpener) -> dict[str, Any] | None:
+    tls = {name: value for name, value in opener.arguments.items() if name.startswith("ssl_")}
+    return tls or None

@@ -88,9 +88,7 @@ def _cache_server(alias: str, database: int | None) -> tuple[str, Mapping[str, o
     if alias not in caches:
         raise SettingsError(unknown_message("cache", alias, caches))
     connection = connection_of(caches[alias], where=f"CACHES[{alias!r}]", database=database)
-    return connection.location, {
-        key: value for key, value in connection.options.items() if key == "objects"
-    }
+    return connection.location, {"server": connection.options["server"]}
 
 
 def _uses_a_cache() -> bool:

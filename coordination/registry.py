@@ -20,9 +20,9 @@ from coordination.runtime import testmode
 
 if TYPE_CHECKING:
     from coordination.connections.rabbitmq.store import RabbitMQStore
-    from coordination.connections.redis.aio import AsyncRedisConnection
     from coordination.connections.redis.durability import StoreDurability
     from coordination.connections.redis.store import RedisStore
+    from coordination.connections.redis.threaded import ThreadedRedis
     from coordination.connections.zookeeper.store import ZooKeeperStore
 
 
@@ -119,24 +119,11 @@ def rabbitmq_store(alias: str) -> RabbitMQStore:
     return _rabbitmq_store(settings_of(alias).alias)
 
 
-def aconnection(alias: str) -> AsyncRedisConnection:
-    """Return a new asyncio connection to a Redis store, which the caller must close.
+def aconnection(alias: str) -> ThreadedRedis:
+    """Return a Redis store for a coroutine, which must close it. Raises like `redis_store`."""
+    from coordination.connections.redis.threaded import ThreadedRedis
 
-    Raises InvalidArgument if no store has this alias, and NotSupportedByStore if the store is not
-    Redis.
-    """
-    store = settings_of(alias)
-    if store.backend != REDIS:
-        raise _wrong_backend(store, "Redis")
-    from coordination.connections.redis.aio import AsyncRedisConnection
-
-    return AsyncRedisConnection(
-        alias,
-        store.location,
-        options=store.options,
-        location_of=redis_store(alias).location_of,
-        watcher=redis_store(alias).watcher,
-    )
+    return ThreadedRedis(redis_store(alias))
 
 
 def vendor_of(store: StoreSettings) -> str:

@@ -11,7 +11,12 @@ from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
-from coordination.caches.backends.coherent import CoherentCache, cache_name, get_tiers
+from coordination.caches.backends.coherent import (
+    CoherentCache,
+    cache_name,
+    get_tiers,
+    invalid_connection,
+)
 from coordination.caches.backends.write_back import WriteBackCache, WriteBackTiers
 from coordination.caches.backends.write_notify import WriteNotifyTiers
 from coordination.caches.client.options import format_of
@@ -19,7 +24,7 @@ from coordination.caches.client.tiers import Tiers
 from coordination.caches.client.write_back.durability import durability_errors
 from coordination.connections.backend_settings import cache_aliases
 from coordination.connections.redis.address import identity_of, redis_urls_in
-from coordination.exceptions import CoordinationError
+from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.kernel.settings import ambiguities
 from coordination.kernel.suggestions import unknown_message
 
@@ -40,9 +45,11 @@ def check_caches(caches: Mapping[str, CacheSettings]) -> Iterator[CheckMessage]:
     valid: dict[str, CacheSettings] = {}
     for alias, entry in concord_caches.items():
         try:
-            _tiers(entry)
+            _tiers(entry).values.store.check_options()
         except ImproperlyConfigured as problem:
             yield Error(str(problem), id="concord.E050")
+        except InvalidArgument as error:
+            yield Error(invalid_connection(f"CACHES[{alias!r}]", error.reason), id="concord.E050")
         else:
             valid[alias] = entry
             yield from _check_ambiguities(alias, entry)

@@ -38,20 +38,21 @@ from coordination.kernel.settings.zookeeper import ZooKeeperSecurity
 @register(TAG)
 @with_settings
 def check_redis_urls(settings: Settings) -> Iterator[CheckMessage]:
-    """Check that the URL of each Redis store can be parsed (E018)."""
+    """Check that the URL and options of each Redis store can work (E018)."""
     for store in settings.stores.values():
         if is_redis(store.location):
             from coordination.connections.redis.store import RedisStore
 
             try:
-                RedisStore(store.alias, store.location)
+                RedisStore(store.alias, store.location, options=store.options).check_options()
             except InvalidArgument as error:
-                yield Error(
-                    str(error),
-                    hint="Use the form redis://user:password@host:6379/1, and percent-encode "
-                    "special characters in the password.",
-                    id="concord.E018",
+                hint = (
+                    f"Correct CACHES[{store.cache!r}], or give the store a LOCATION of its own."
+                    if store.cache
+                    else "Use the form redis://user:password@host:6379/1, and percent-encode "
+                    "special characters in the password."
                 )
+                yield Error(str(error), hint=hint, id="concord.E018")
 
 
 @register(TAG)

@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 
 class FeedStream:
-    """Reads the events for live page updates from a Redis stream, over a dedicated connection."""
+    """Reads the events for live page updates from a Redis stream, in a thread of its own."""
 
     def __init__(self) -> None:
         settings = conf.current()
@@ -49,12 +49,12 @@ class FeedStream:
             return ()
         block_ms = int(STREAM_BLOCK_S * 1000)
         command = ("XREAD", "COUNT", STREAM_BATCH, "BLOCK", block_ms, "STREAMS", self._key)
-        reply: Any = await connection.blocking(*command, f"{seq}-0", block_ms=block_ms)
+        reply: Any = await connection.call(*command, f"{seq}-0", block_ms=block_ms)
         entries = reply[0][1] if reply else ()
         return [_item(json.loads(fields[1])) for _id, fields in entries]
 
     async def aclose(self) -> None:
-        """Close the Redis connection."""
+        """Let the thread end."""
         if self._connection is not None:
             await self._connection.aclose()
 

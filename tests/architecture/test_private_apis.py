@@ -125,7 +125,11 @@ PRIVATE = {
         "psycopg.waiting": "Ready Wait",
         "psycopg_pool:ConnectionPool": "self._check self._closed self._expire_at",
     },
-    "redis": {"redis.connection:AbstractConnection": "self._sock"},
+    "django-redis": {"django_redis.pool:ConnectionFactory": "_pools"},
+    "redis": {
+        "redis.connection": "URL_QUERY_ARGUMENT_PARSERS parse_url to_bool",
+        "redis.connection:AbstractConnection": "_connect self._sock",
+    },
 }
 OF_PYTHON = {
     "_thread:RLock": "_is_owned",

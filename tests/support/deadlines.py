@@ -34,6 +34,15 @@ def within(limit_s, *, slack_s=0.5):
 
 
 @contextmanager
+def times_out(error, *, after_s):
+    """Assert that the block raises `error` at its deadline, neither sooner nor much later."""
+    started = time.monotonic()
+    with within(after_s), pytest.raises(error):
+        yield
+    assert time.monotonic() - started > after_s - 0.05
+
+
+@contextmanager
 def short_deadline(*stores):
     """Give the stores a deadline of `SHORT_S` during the block, also inside `atomic()`."""
     with pytest.MonkeyPatch.context() as patch:

@@ -21,10 +21,8 @@ from coordination.caches.client.get_or_set import FillRequest, GetOrSet, GetOrSe
 from coordination.caches.client.ignored_options import check_entry, extra_keys
 from coordination.caches.client.keys import base_prefix
 from coordination.caches.client.options import (
-    DJANGO_REDIS_KEYS,
     KEYS,
     UNKNOWN_ALIAS_PATH,
-    CacheOptions,
     parse_options,
 )
 from coordination.caches.client.serialization import is_unreadable
@@ -33,7 +31,11 @@ from coordination.caches.client.unsupported_django_redis import missing_attribut
 from coordination.caches.core.partial_writes import after_write
 from coordination.caches.core.types import CacheEntry, LocalCopy
 from coordination.caches.stores.redis.store import ABSENT
-from coordination.connections.redis.cache_settings import CacheConnection, connection_of
+from coordination.connections.redis.cache_settings import (
+    DJANGO_REDIS_KEYS,
+    CacheConnection,
+    connection_of,
+)
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.exports import link_former_names
 from coordination.kernel.iterables import list_of
@@ -411,10 +413,11 @@ def get_tiers(location: str, params: Mapping[str, Any], *, tiers_class: type[Tie
             where=f"{path}['OPTIONS']",
             connection=connection.options,
         )
-        _check_connection_factory(options, path)
         tiers = tiers_class(connection.location, name=cache_name(params), options=options)
     except SettingsError as error:
         raise ImproperlyConfigured(str(error).replace(UNKNOWN_ALIAS_PATH, path)) from None
+    except InvalidArgument as error:
+        raise ImproperlyConfigured(invalid_connection(path, error.reason)) from None
     # If two threads race to create the tiers, both get the first one's.
     return _tiers.setdefault(identity, tiers)
 
@@ -423,23 +426,14 @@ def _parse_connection(location: object, options: object, path: str) -> CacheConn
     try:
         return connection_of({"LOCATION": location, "OPTIONS": options}, where=path)
     except SettingsError as error:
-        context = f"{path}['LOCATION'] or a connection option is not valid: "
-        raise SettingsError(str(error).replace(f"{path}: ", context, 1)) from None
-
-
-def _check_connection_factory(options: CacheOptions, where: str) -> None:
-    """Reject a custom DJANGO_REDIS_CONNECTION_FACTORY, which would otherwise be silently
-    ignored.
-    """
-    path = getattr(settings, "DJANGO_REDIS_CONNECTION_FACTORY", "django_redis.")
-    applies = options.is_django_redis and not options.raw.get("CONNECTION_FACTORY")
-    if applies and not path.startswith("django_redis."):
         raise SettingsError(
-            f"DJANGO_REDIS_CONNECTION_FACTORY is {path!r}, but {where} opens its own connections "
-            "and cannot use that factory. Put the connection settings in LOCATION and "
-            "CONNECTION_POOL_KWARGS. Then override the factory for this cache: set "
-            "OPTIONS['CONNECTION_FACTORY'] to 'django_redis.pool.ConnectionFactory'."
-        )
+            str(error).replace(f"{path}: ", invalid_connection(path, ""), 1)
+        ) from None
+
+
+def invalid_connection(path: str, reason: str | None) -> str:
+    """Return the message for a cache that cannot connect with its settings."""
+    return f"{path}['LOCATION'] or a connection option is not valid: {reason}"
 
 
 def _settings_path(location: str, params: Mapping[str, Any]) -> str:

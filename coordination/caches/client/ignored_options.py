@@ -75,7 +75,7 @@ def _fix_of_misplaced(key: str) -> str | None:
     if key in _REDIS_PY_ARGUMENTS or str(key).startswith("ssl_"):
         return "Move it into the dict 'CONNECTION_POOL_KWARGS', which holds redis-py's arguments."
     if key == "pool_class":
-        return "Remove it: Concord opens its own connections."
+        return "Write its dotted path as 'CONNECTION_POOL_CLASS', or remove it."
     return None
 
 

@@ -8,7 +8,11 @@ from typing import Any
 
 from coordination.caches.client.ignored_options import check_options
 from coordination.caches.core.types import NotifyMode, OnStale
-from coordination.connections.redis.cache_settings import CONNECTION_OPTIONS
+from coordination.connections.redis.cache_settings import (
+    CONNECTION_OPTIONS,
+    DJANGO_REDIS_KEYS,
+    has_own_factory,
+)
 from coordination.connections.redis.store import CONNECT_MS, DEADLINE_MS
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.validators import (
@@ -41,7 +45,6 @@ KEYS = (
 )
 L1_KEYS = ("MAX_ENTRIES", "MAX_BYTES")
 _DJANGO_REDIS_FLAGS = ("IGNORE_EXCEPTIONS", "CLOSE_CONNECTION")
-DJANGO_REDIS_KEYS = ("CLIENT_CLASS", "PICKLE_VERSION", *CONNECTION_OPTIONS)
 _DJANGO_REDIS_PICKLE = "django_redis.serializers.pickle.PickleSerializer"
 _DJANGO_REDIS_CLIENTS = (
     *("django_redis.client.DefaultClient", "django_redis.client.default.DefaultClient"),
@@ -85,8 +88,8 @@ class CacheOptions:
     """
     raw: Mapping[str, object] = field(repr=False)
     """All of OPTIONS, which are passed to the serializer and the compressor."""
-    connection_objects: object = field(repr=False)
-    """redis-py arguments that a URL cannot express, such as a credential provider."""
+    server: object = field(repr=False)
+    """The `CacheServer` that opens the connections."""
 
 
 def parse_options(
@@ -131,7 +134,7 @@ def parse_options(
         backend_options={key: options[key] for key in backend_keys if key in options},
         is_django_redis=not options.keys().isdisjoint((*DJANGO_REDIS_KEYS, "IGNORE_EXCEPTIONS")),
         raw=options,
-        connection_objects=limits.get("objects"),
+        server=limits.get("server"),
     )
     if not parsed.near:
         _check_needs_no_copies(parsed, where)
@@ -176,8 +179,9 @@ def _validate_keys(raw: object, where: str, known: Sequence[str]) -> Mapping[str
         if key not in known or key in CONNECTION_OPTIONS or not is_blank(value)
     }
     check_options(options, known, where)
-    # As in django-redis, a project's own serializer or compressor may have options of its own.
-    has_own_codec = any(
+    # As in django-redis, a project's own serializer, compressor or factory may have
+    # options of its own.
+    has_own_code = has_own_factory(options) or any(
         not str(options.get(key) or PICKLE).strip().startswith(("django_redis.", "coordination."))
         for key in ("SERIALIZER", "COMPRESSOR")
     )
@@ -193,7 +197,7 @@ def _validate_keys(raw: object, where: str, known: Sequence[str]) -> Mapping[str
         is_typo = isinstance(key, str) and get_close_matches(key.upper(), known, cutoff=0.9)
         if is_typo:
             raise SettingsError(f"{where}: {unknown_message('key', key, known)}")
-        if not has_own_codec:
+        if not has_own_code:
             raise SettingsError(
                 f"{where}: {unknown_message('key', key, known)} Remove the key, or keep "
                 "django-redis for this alias if the key enables a django-redis extension."

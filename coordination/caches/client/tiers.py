@@ -91,14 +91,14 @@ class Tiers:
             "connect_ms": options.connect_ms,
             "deadline_ms": options.deadline_ms,
             "protocol": options.protocol,
-            "objects": options.connection_objects,
+            "server": options.server,
         }
         run_isolation.detect()  # a project may use a cache before Concord reads its settings
         hand_over_hooks.install()
         store = RedisStore(f"cache {name}", location, options=limits)
         self.name = name
         self.location = location
-        """The full URL, with the password and whatever django-redis options add to LOCATION."""
+        """The URL of the server and the database, without credentials."""
         self.options = options
         self.codec = Codec(
             serializer=load_codec_class(options.serializer, options.raw, what="SERIALIZER"),

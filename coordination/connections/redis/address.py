@@ -5,10 +5,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import parse_qsl, quote, urlencode
 
-from coordination.connections.redis.options import TLS_FILE_OPTIONS, parse_url, to_bool
 from coordination.kernel.settings.values import REDIS_SCHEMES
-from coordination.kernel.urls import MALFORMED, canonical, hosts_of, split_url
+from coordination.kernel.urls import MALFORMED, canonical, hosts_of, join_url, split_url
 
+type Address = tuple[str, int]
+"""A host and a port."""
+
+TLS_FILE_OPTIONS = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
 SENTINEL_PORT = 26_379
 _SENTINEL_PREFIX = "sentinel_"
 _SEPARATOR = re.compile(r"\s*[;,]\s*(?=[a-z+]+://)", re.IGNORECASE)
@@ -30,8 +33,12 @@ def moved_to(location: str, host: str, port: int) -> str:
     """
     parts = split_url(location)
     login, at, _ = parts.netloc.rpartition("@")
-    bracketed = f"[{host}]" if ":" in host else host
-    return parts._replace(netloc=f"{login}{at}{bracketed}:{port}").geturl()
+    return parts._replace(netloc=f"{login}{at}{host_and_port(host, port)}").geturl()
+
+
+def host_and_port(host: str, port: object) -> str:
+    """Return a server as a URL names it."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def identity_of(location: str) -> tuple[str, int]:
@@ -40,9 +47,13 @@ def identity_of(location: str) -> tuple[str, int]:
     Two URLs of the same database give the same pair. A URL that cannot be parsed is returned as
     `(location, 0)`, so it matches only itself.
     """
+    import redis  # The system checks import this module also in a site without Redis.
+
     try:
         sentinel = parse_sentinel_url(location)
-        options = parse_url(sentinel.location if sentinel else location)
+        parts = split_url(sentinel.location if sentinel else location)
+        query = [pair for pair in parse_qsl(parts.query) if pair[0] in ("db", "host", "port")]
+        options = redis.connection.parse_url(join_url(parts._replace(query=urlencode(query))))
     except ValueError:
         return location, 0
     if sentinel is not None:
@@ -102,7 +113,9 @@ def _sentinel_urls(scheme: str, hosts: str, params: Mapping[str, str]) -> tuple[
     }
     skipped: tuple[str, ...] = (_SENTINEL_PREFIX, "db", "credential_provider")
     if "ssl" in overrides:
-        scheme = "rediss" if to_bool(overrides.pop("ssl")) else "redis"
+        import redis
+
+        scheme = "rediss" if redis.connection.to_bool(overrides.pop("ssl")) else "redis"
         skipped += ("ssl_",)
     user, password = (quote(overrides.pop(name, ""), safe="") for name in ("username", "password"))
     login = f"{user}:{password}@" if user or password else ""

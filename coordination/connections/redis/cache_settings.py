@@ -1,80 +1,67 @@
-"""Translates a django-redis entry of CACHES into the URL and options of a `RedisStore`."""
+"""Reads from an entry of CACHES which Redis it names, without running any of the site's code."""
 
 import math
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
-from enum import Enum
-from typing import Any
-from urllib.parse import parse_qsl, quote, urlencode
+from dataclasses import dataclass
+from typing import Any, Final
+from urllib.parse import parse_qsl, urlencode
 
-from redis import Connection, SSLConnection, UnixDomainSocketConnection
-from redis.sentinel import SentinelManagedConnection, SentinelManagedSSLConnection
+import redis
+from django.conf import settings
 
 from coordination.connections.redis.address import (
+    SENTINEL_PORT,
+    TLS_FILE_OPTIONS,
+    Address,
+    host_and_port,
     is_redis,
     parse_sentinel_url,
     redis_urls_in,
     split_locations,
 )
-from coordination.connections.redis.options import IGNORED_OPTIONS, TLS_OPTIONS
-from coordination.connections.redis.sentinel.pool import make_pool
-from coordination.kernel.settings.validators import (
-    SettingsError,
-    as_flag,
-    as_number,
-    fold_keys,
-)
+from coordination.connections.redis.cache_opener import CacheServer
+from coordination.connections.redis.options import is_of_library, library_url, typed
+from coordination.kernel.settings.validators import SettingsError, as_flag, as_number, fold_keys
 from coordination.kernel.settings.values import REDIS_SCHEMES
-from coordination.kernel.urls import (
-    MALFORMED,
-    canonical,
-    hosts_of,
-    is_well_formed,
-    split_url,
-    wrong_scheme,
-)
+from coordination.kernel.urls import canonical, hosts_of, split_url, wrong_scheme
 
-_CLASS_OPTIONS = (
-    *("CONNECTION_FACTORY", "CONNECTION_POOL_CLASS", "REDIS_CLIENT_CLASS", "PARSER_CLASS"),
+_CLASS_OPTIONS: Final = ("CONNECTION_POOL_CLASS", "REDIS_CLIENT_CLASS", "PARSER_CLASS")
+_ARGUMENT_OPTIONS: Final = ("USERNAME", "PASSWORD", "SOCKET_TIMEOUT", "SOCKET_CONNECT_TIMEOUT")
+CONNECTION_OPTIONS: Final = (
+    *(*_ARGUMENT_OPTIONS, "CONNECTION_POOL_KWARGS", "REDIS_CLIENT_KWARGS", "SENTINELS"),
+    *("SENTINEL_KWARGS", "REPLICA_READ_ONLY", "CLOSE_CONNECTION", "CONNECTION_FACTORY"),
+    *_CLASS_OPTIONS,
 )
-CONNECTION_OPTIONS = (
-    *("USERNAME", "PASSWORD", "SOCKET_TIMEOUT", "SOCKET_CONNECT_TIMEOUT"),
-    *("CONNECTION_POOL_KWARGS", "REDIS_CLIENT_KWARGS", "SENTINELS", "SENTINEL_KWARGS"),
-    *("REPLICA_READ_ONLY", "CLOSE_CONNECTION", *_CLASS_OPTIONS),
-)
-"""The keys of OPTIONS that concern the connection; `connection_of` reads or safely ignores them."""
+"""The keys of OPTIONS that concern the connection."""
+DJANGO_REDIS_KEYS: Final = ("CLIENT_CLASS", "PICKLE_VERSION", *CONNECTION_OPTIONS)
 
-_DJANGO_BACKEND = "django.core.cache.backends.redis.RedisCache"
-_HOSTS = re.compile(r"[\w.:\[\]\s,-]+")
-_OBJECT_OPTIONS = ("credential_provider", "socket_keepalive_options")
-_TLS_CLASSES = (SSLConnection, SentinelManagedSSLConnection)
-_PLAIN_CLASSES = (Connection, UnixDomainSocketConnection, SentinelManagedConnection)
+_DJANGO_BACKEND: Final = "django.core.cache.backends.redis.RedisCache"
+_CONCORD: Final = "coordination."
+_DJANGO_REDIS_MARKS: Final = (*DJANGO_REDIS_KEYS, "IGNORE_EXCEPTIONS")
+_FACTORY: Final = "django_redis.pool.ConnectionFactory"
+_HOSTS: Final = re.compile(r"[\w.:\[\]\s,-]+")
 
 
 @dataclass(frozen=True, slots=True)
 class CacheConnection:
     """The URL and options with which a `RedisStore` connects to the Redis of a CACHES entry."""
 
-    location: str = field(repr=False)
-    """A URL with the credentials and TLS options in it."""
+    location: str
+    """A URL that identifies the server and the database. It has no credentials."""
     options: Mapping[str, object]
-    """The `RedisStore` options that the CACHES entry sets.
-
-    The possible keys are the timeouts ``deadline_ms`` and ``connect_ms``, the Redis ``protocol``
-    version, and ``objects`` (the redis-py options that a URL cannot hold).
+    """The `RedisStore` options: ``server``, and any of ``deadline_ms``, ``connect_ms`` and
+    ``protocol`` that the entry sets.
     """
 
 
 def connection_of(
     entry: Mapping[str, Any], *, where: str, database: int | None = None
 ) -> CacheConnection:
-    """Translate an entry of Django's CACHES into the URL and options of a `RedisStore`.
+    """Return the URL and options of a `RedisStore` for an entry of Django's CACHES.
 
-    If an option is set in several places, the precedence is that of django-redis: the URL, then the
-    connection pool's arguments, then OPTIONS. If LOCATION lists several servers, only the first
-    (the primary) is used, because a replica may lag. REDIS_CLIENT_KWARGS has no effect, as in
-    django-redis, which passes its client a pool that is already configured.
+    If LOCATION lists several servers, only the first (the primary) is used, because a replica may
+    lag.
 
     Args:
         entry: the cache's LOCATION and OPTIONS, and optionally its BACKEND.
@@ -82,24 +69,37 @@ def connection_of(
         database: a database number to use in place of the entry's.
 
     Raises:
-        SettingsError: the entry is invalid or unsupported. The message holds no
-            password.
+        SettingsError: the entry is invalid or unsupported. The message holds no password.
     """
-    options = _mapping(entry, "OPTIONS", where)
-    if entry.get("BACKEND") != _DJANGO_BACKEND:
-        options = fold_keys(options, ("CLIENT_CLASS", *CONNECTION_OPTIONS), f"{where}['OPTIONS']")
+    options = _django_redis_options(entry, where)
     location = _primary(entry.get("LOCATION"), options, where)
-    _check_classes(options, f"{where}['OPTIONS']")
-    arguments = _pool_arguments(entry.get("BACKEND"), options, f"{where}['OPTIONS']")
-    objects = {name: arguments.pop(name) for name in _OBJECT_OPTIONS if name in arguments}
+    arguments = {key.lower(): options[key] for key in _ARGUMENT_OPTIONS if options.get(key)}
+    arguments |= _mapping(options, "CONNECTION_POOL_KWARGS", f"{where}['OPTIONS']")
+    _mapping(options, "SENTINEL_KWARGS", f"{where}['OPTIONS']")
     try:
-        limits = _limits(arguments)
-        if arguments or database is not None or "SENTINELS" in options or "is_master=" in location:
-            location = _merged(location, arguments, options, database)
-        make_pool(location, connect_ms=1, objects=objects)
+        if _asks_for_tls(arguments) and location.startswith(("redis:", "redis+")):
+            location = location.replace("redis", "rediss", 1)
+        sentinel = parse_sentinel_url(location)
+        library_url(sentinel.location if sentinel else location)
+        hosts = [] if sentinel else _sentinel_hosts(options)
+        addresses = tuple(map(_sentinel_address, hosts))
+        is_own = has_own_factory(options)
+        server = CacheServer(
+            location=location,
+            options=options if is_own else _for_library_factory(options, arguments, addresses),
+            has_own_factory=is_own,
+            sentinels=addresses,
+            database=database,
+        )
+        identity = _identity(location, hosts, arguments, options, database)
+        return CacheConnection(identity, {**_limits(arguments), "server": server})
     except ValueError as error:
         raise SettingsError(f"{where}: {error}") from None
-    return CacheConnection(location, {**limits, "objects": objects} if objects else limits)
+
+
+def has_own_factory(options: Mapping[str, Any]) -> bool:
+    """Return whether a Concord cache with these OPTIONS connects through the site's own factory."""
+    return not is_of_library(_factory_of(options, backend=_CONCORD))
 
 
 def locations_of(entry: Mapping[str, Any]) -> Sequence[str]:
@@ -113,6 +113,68 @@ def locations_of(entry: Mapping[str, Any]) -> Sequence[str]:
         return [connection_of(entry, where="CACHES").location, *written[1:]] if written else []
     except SettingsError:
         return written
+
+
+def _django_redis_options(entry: Mapping[str, Any], where: str) -> Mapping[str, Any]:
+    """Return an entry's OPTIONS as django-redis names them, with the factory that applies."""
+    options = _mapping(entry, "OPTIONS", where)
+    if entry.get("BACKEND") == _DJANGO_BACKEND:
+        # Django passes these to redis-py's pool, as django-redis's plain factory does.
+        own = ("serializer", "pool_class")
+        arguments = {name: value for name, value in options.items() if name not in own}
+        pool = options.get("pool_class")
+        path = f"{pool.__module__}.{pool.__qualname__}" if isinstance(pool, type) else pool
+        options = {"CONNECTION_POOL_KWARGS": arguments, "CONNECTION_POOL_CLASS": path}
+        return {**options, "CONNECTION_FACTORY": _FACTORY}
+    options = fold_keys(options, _DJANGO_REDIS_MARKS, f"{where}['OPTIONS']")
+    if (parser := options.get("PARSER_CLASS")) and not is_of_library(parser):
+        raise SettingsError(
+            f"{where}['OPTIONS']['PARSER_CLASS'] would be bypassed, because Concord reads the "
+            "replies itself. Remove it."
+        )
+    given = {key: value for key, value in options.items() if value or key not in _CLASS_OPTIONS}
+    return {
+        **given,
+        "CONNECTION_FACTORY": _factory_of(options, backend=str(entry.get("BACKEND", _CONCORD))),
+    }
+
+
+def _factory_of(options: Mapping[str, Any], *, backend: str) -> str:
+    if path := options.get("CONNECTION_FACTORY"):
+        return str(path)
+    # The site's factory may be meant for another server than that of a new Concord cache.
+    if backend.startswith(_CONCORD) and options.keys().isdisjoint(_DJANGO_REDIS_MARKS):
+        return _FACTORY
+    return str(getattr(settings, "DJANGO_REDIS_CONNECTION_FACTORY", _FACTORY))
+
+
+def _for_library_factory(
+    options: Mapping[str, Any], arguments: Mapping[str, Any], sentinels: Sequence[Address]
+) -> dict[str, Any]:
+    """Return the options for one of django-redis's factories. A site's own gets them as written.
+
+    The libraries' other classes differ only in what Concord does itself: it queries the Sentinels,
+    limits the connections and reads the replies. Text is accepted for any value, as in a URL.
+    """
+    own = {key: options.get(key) for key in _CLASS_OPTIONS}
+    own = {key: path for key, path in own.items() if path and not is_of_library(path)}
+    if "REDIS_CLIENT_CLASS" in own:
+        own["REDIS_CLIENT_KWARGS"] = options.get("REDIS_CLIENT_KWARGS") or {}
+    pool = {
+        name: value
+        for name, value in typed(arguments).items()
+        if name != "ssl" and (value is not None or name == "ssl_cert_reqs")
+    }
+    if is_of_library(getattr(pool.get("connection_class"), "__module__", "")):
+        del pool["connection_class"]  # The URL's scheme selects it.
+    # A site's pool may need the arguments that only the factory for Sentinel passes.
+    factory = options["CONNECTION_FACTORY"] if "CONNECTION_POOL_CLASS" in own else _FACTORY
+    return own | {
+        "CONNECTION_FACTORY": factory,
+        "SENTINELS": sentinels,
+        "CONNECTION_POOL_KWARGS": pool,
+        "SENTINEL_KWARGS": options.get("SENTINEL_KWARGS"),
+    }
 
 
 def _mapping(table: Mapping[str, Any], key: str, where: str) -> Mapping[str, Any]:
@@ -144,47 +206,10 @@ def _primary(raw: object, options: Mapping[str, Any], where: str) -> str:
     return primary
 
 
-def _check_classes(options: Mapping[str, Any], where: str) -> None:
-    """Raise SettingsError if the cache's OPTIONS name a custom connection class.
-
-    Concord opens its own connections, so it would silently ignore that class.
-    """
-    for key in _CLASS_OPTIONS:
-        path = options.get(key)
-        if path and not str(path).startswith(("redis.", "django_redis.")):
-            raise SettingsError(
-                f"{where}[{key!r}] is {path!r}, but Concord opens its own connections and cannot "
-                "use this class. Remove it, and describe the connection in LOCATION and "
-                "CONNECTION_POOL_KWARGS (with 'credential_provider' for rotating passwords)."
-            )
-
-
-def _pool_arguments(backend: object, options: Mapping[str, Any], where: str) -> dict[str, Any]:
-    """Return the keyword arguments that the cache's backend gives to redis-py's pool."""
-    if backend == _DJANGO_BACKEND:
-        arguments = {
-            name: value
-            for name, value in options.items()
-            if name not in ("serializer", "pool_class")
-        }
-    else:
-        keys = ("USERNAME", "PASSWORD", "SOCKET_TIMEOUT", "SOCKET_CONNECT_TIMEOUT")
-        arguments = {key.lower(): options[key] for key in keys if options.get(key)}
-        arguments |= _mapping(options, "CONNECTION_POOL_KWARGS", where)
-    return _without_none(arguments)
-
-
-def _without_none(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the arguments without those whose value is None.
-
-    The exception is `ssl_cert_reqs=None`, which turns certificate verification off and becomes
-    "none".
-    """
-    return {
-        name: "none" if value is None else value
-        for name, value in arguments.items()
-        if value is not None or name == "ssl_cert_reqs"
-    }
+def _asks_for_tls(arguments: Mapping[str, Any]) -> bool:
+    cls = arguments.get("connection_class")
+    is_tls_class = isinstance(cls, type) and issubclass(cls, redis.SSLConnection)
+    return is_tls_class or bool(as_flag(arguments.get("ssl")))
 
 
 def _limits(arguments: Mapping[str, Any]) -> dict[str, object]:
@@ -201,82 +226,54 @@ def _limits(arguments: Mapping[str, Any]) -> dict[str, object]:
     return limits
 
 
-def _merged(
-    location: str, arguments: dict[str, Any], options: Mapping[str, Any], database: int | None
+def _identity(
+    location: str,
+    sentinel_hosts: Sequence[str],
+    arguments: Mapping[str, Any],
+    options: Mapping[str, Any],
+    database: int | None,
 ) -> str:
-    """Merge a cache's LOCATION, connection pool arguments and SENTINELS into one Redis URL."""
-    if parse_sentinel_url(location) is None and not is_well_formed(location):
-        raise ValueError(MALFORMED)
+    """Return a URL that names the server, the database and the TLS files.
+
+    The scheme, the hosts, the path and the database number are stored in the marks by which a moved
+    store is recognized, so their spelling must not change.
+    """
     parts = split_url(location)
     scheme, hosts, path = parts.scheme, hosts_of(parts), parts.path
-    if _uses_tls(arguments) and scheme.partition("+")[0] == "redis":
-        scheme = scheme.replace("redis", "rediss", 1)
-    merged = _as_query(arguments)
+    query = {name: value for name, value in arguments.items() if value is not None}
     if scheme != "unix" and path.strip("/").rpartition("/")[2].isdecimal():
-        merged.pop("db", None)  # in redis-py, the URL's path overrides an argument
-    merged |= parse_qsl(parts.query)
-    merged.pop("is_master", None)
+        query.pop("db", None)  # In redis-py, the URL's path overrides an argument.
+    query |= parse_qsl(parts.query)
     if database is not None:
-        merged["db"] = str(database)
-    # Put the credentials before the host, because Sentinels inherit the query's options.
-    user = parts.username or quote(merged.get("username", ""), safe="")
-    password = parts.password or quote(merged.get("password", ""), safe="")
-    merged = {name: merged[name] for name in merged if name not in ("username", "password")}
-    if "SENTINELS" in options and "+" not in scheme:
+        query["db"] = database
+    if sentinel_hosts:
         scheme, path = f"{scheme}+sentinel", f"/{parts.hostname}{path or '/'}"
-        hosts = _sentinel_hosts(options["SENTINELS"])
-        merged |= _sentinel_query(_mapping(options, "SENTINEL_KWARGS", "OPTIONS"))
-    login = f"{user}:{password}@" if user or password else ""
-    return f"{scheme}://{login}{hosts}{path}{'?' if merged else ''}{urlencode(merged)}"
+        hosts = ",".join(sentinel_hosts)
+        of_sentinels = options.get("SENTINEL_KWARGS") or {}
+        query |= {f"sentinel_{name}": value for name, value in of_sentinels.items() if value}
+        query["sentinel_ssl"] = str(bool(as_flag(of_sentinels.get("ssl")))).lower()
+    files = (*TLS_FILE_OPTIONS, *(f"sentinel_{name}" for name in TLS_FILE_OPTIONS))
+    query = {name: query[name] for name in query if name in ("db", "sentinel_ssl", *files)}
+    return f"{scheme}://{hosts}{path}{'?' if query else ''}{urlencode(query)}"
 
 
-def _uses_tls(arguments: Mapping[str, Any]) -> bool:
-    connection_class = arguments.get("connection_class", Connection)
-    if connection_class not in (*_TLS_CLASSES, *_PLAIN_CLASSES):
-        raise ValueError(
-            f"The 'connection_class' {connection_class!r} is not supported, because Concord opens "
-            "its own connections. Remove it; for TLS, begin LOCATION with rediss://."
-        )
-    return bool(as_flag(arguments.get("ssl"))) or connection_class in _TLS_CLASSES
-
-
-def _as_query(arguments: Mapping[str, Any]) -> dict[str, str]:
-    skipped = ("ssl", "connection_class", "check_connection", *IGNORED_OPTIONS)
-    return {name: _as_text(value) for name, value in arguments.items() if name not in skipped}
-
-
-def _as_text(value: object) -> str:
-    if isinstance(value, list | tuple):  # of ssl.VerifyFlags, which redis-py reads by name
-        return ",".join(getattr(flag, "name", str(flag)) for flag in value)
-    if isinstance(value, bytes):
-        return value.decode()
-    return str(value.value if isinstance(value, Enum) else value)
-
-
-def _sentinel_hosts(sentinels: object) -> str:
+def _sentinel_hosts(options: Mapping[str, Any]) -> list[str]:
+    """Return each of SENTINELS as a URL names it."""
+    if "SENTINELS" not in options:
+        return []
+    sentinels = options["SENTINELS"]
     pairs = sentinels if isinstance(sentinels, list | tuple) else ()
     hosts = [sentinels] if isinstance(sentinels, str) else pairs
     if hosts and all(isinstance(host, str) and _HOSTS.fullmatch(host) for host in hosts):
-        return ",".join(re.findall(r"[^\s,]+", ",".join(hosts)))
+        return re.findall(r"[^\s,]+", ",".join(hosts))
     if not pairs or not all(isinstance(pair, list | tuple) and len(pair) == 2 for pair in pairs):
         raise ValueError("OPTIONS['SENTINELS'] must be a list of (host, port) or of host:port.")
-    return ",".join(
-        f"[{host}]:{port}" if ":" in str(host) else f"{host}:{port}" for host, port in pairs
-    )
+    return [host_and_port(str(host), port) for host, port in pairs]
 
 
-def _sentinel_query(arguments: Mapping[str, Any]) -> dict[str, str]:
-    """Convert SENTINEL_KWARGS to ``sentinel_…`` query parameters.
-
-    As in redis-py, the Sentinels do not inherit the primary's TLS settings.
-    """
-    if unsupported := sorted(arguments.keys() & {"credential_provider", "connection_pool"}):
-        raise ValueError(
-            f"OPTIONS['SENTINEL_KWARGS'][{unsupported[0]!r}] is not supported. Give the Sentinels "
-            "a 'username' and a 'password' in SENTINEL_KWARGS instead."
-        )
-    encrypted = bool(as_flag(arguments.get("ssl")))
-    wanted = ("username", "password", *(TLS_OPTIONS if encrypted else ()))
-    given = _as_query(_without_none(arguments))
-    query = {f"sentinel_{name}": given[name] for name in wanted if name in given}
-    return {"sentinel_ssl": str(encrypted).lower(), **query}
+def _sentinel_address(text: str) -> Address:
+    parts = split_url(f"redis://{text}")
+    try:
+        return parts.hostname or "", parts.port or SENTINEL_PORT
+    except ValueError:
+        raise ValueError("Each port in OPTIONS['SENTINELS'] must be an integer.") from None

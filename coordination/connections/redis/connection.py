@@ -1,6 +1,7 @@
 """A single connection to Redis, and a Pub/Sub subscription that uses such a connection.
 
-This module reads and writes the socket directly, always with a deadline.
+Once redis-py has logged in, this module reads and writes the socket directly, always with a
+deadline.
 """
 
 import contextlib
@@ -10,14 +11,15 @@ import socket
 import ssl
 import struct
 import sys
+from collections.abc import Callable
 from itertools import chain
 from typing import Any, ClassVar
 
 import hiredis
+import redis
 
 from coordination.connections.redis.commands import encode_commands
 from coordination.connections.redis.errors import RedisReplyError
-from coordination.connections.redis.options import ConnectionOptions
 from coordination.runtime import clock
 from coordination.runtime.finalizers import quiet_at_exit
 
@@ -39,14 +41,11 @@ class RedisConnection:
     _sockets: ClassVar[set[socket.socket]] = set()
     """Keeps the garbage collector from finalizing a socket, with a warning, before `__del__`."""
 
-    def __init__(
-        self, options: ConnectionOptions, address: tuple[str, int], *, timeout_s: float
-    ) -> None:
-        """Connect, without logging in. Raises OSError or ValueError."""
-        self.address = address
-        """The host and port that this TCP connection was opened to."""
+    def __init__(self, sock: socket.socket, *, release: Callable[[], object]) -> None:
+        """Take over a socket that is logged in. `release` returns it to the pool that opened it."""
         self._pid = os.getpid()
-        self._socket = sock = _open_socket(options, address, timeout_s=timeout_s)
+        self._socket = sock
+        self._release: Callable[[], object] | None = release
         self._sockets.add(sock)
         # Python's socket timeouts cost three more system calls in each direction. A kernel timeout
         # also saves a poll, but works only on plain sockets, not on those of TLS or gevent.
@@ -234,30 +233,15 @@ class RedisConnection:
 
     def close(self) -> None:
         """Close the socket. Does nothing if it is already closed."""
-        # A shutdown also ends the copies that a fork made, so only the parent may send it.
-        if self._pid == os.getpid():
+        release, self._release = self._release, None
+        try:
+            # A shutdown also ends the copies that a fork made, so only the parent may send it.
+            if release is not None and self._pid == os.getpid():
+                self.shutdown()
+                release()
+        finally:
             with contextlib.suppress(OSError):
-                self._socket.shutdown(socket.SHUT_RDWR)
-        with contextlib.suppress(OSError):
-            self._socket.close()
-
-
-def _open_socket(
-    options: ConnectionOptions, address: tuple[str, int], *, timeout_s: float
-) -> socket.socket:
-    """Connect to `address`, or to the Unix socket in `options`. Raises OSError or ValueError."""
-    context, path = options.tls_context(), options.socket.get("path")
-    sock = socket.socket(socket.AF_UNIX) if path else socket.create_connection(address, timeout_s)
-    try:
-        if path:
-            sock.settimeout(timeout_s)
-            sock.connect(path)
-        else:
-            options.configure_tcp(sock)
-        return context.wrap_socket(sock, server_hostname=address[0]) if context else sock
-    except BaseException:
-        sock.close()
-        raise
+                self._socket.close()
 
 
 def _wait_ready(poll: select.poll, until: float) -> None:
@@ -266,17 +250,9 @@ def _wait_ready(poll: select.poll, until: float) -> None:
         raise TimeoutError
 
 
-def seconds_left(until: float) -> float:
-    """Return the seconds left before the deadline. Raises TimeoutError if it has passed."""
-    remaining = until - clock.monotonic()
-    if remaining <= 0:
-        raise TimeoutError
-    return remaining
-
-
 def describe_failure(error: Exception, activity: str) -> str:
     """Describe why a connection failed, for an error message."""
-    if isinstance(error, TimeoutError):
+    if isinstance(error, TimeoutError | redis.TimeoutError):
         return f"no answer in time while {activity}"
     return f"{str(error).rstrip('.')} while {activity}"
 

@@ -1,35 +1,23 @@
-"""Parses the options of a Redis URL, for both blocking and asyncio connections.
+"""Checks the options that a site gives to redis-py, and overrides those that Concord decides.
 
-The options have redis-py's names and the defaults of its version 8. Its connection classes are not
-used, because they keep the socket private, and older ones skip the check of the host name, send no
-keepalives and lack some TLS options.
+redis-py parses the options. Its errors may quote a password, so the messages here name only the
+option. Every version of redis-py gets the safe defaults of version 8.
 """
 
-from __future__ import annotations
-
+import inspect
 import pkgutil
 import socket
 import ssl
-from collections.abc import Callable, Mapping
-from contextlib import suppress
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
-from urllib.parse import parse_qs, unquote, urlsplit
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+from urllib.parse import parse_qsl, unquote
 
-from coordination.connections import tls
+import redis
+
 from coordination.kernel.suggestions import unknown_message
-from coordination.kernel.urls import MALFORMED, is_well_formed, validate_host
+from coordination.kernel.urls import MALFORMED, is_well_formed, join_url, split_url, validate_host
 
-if TYPE_CHECKING:
-    from redis import CredentialProvider
-
-TLS_OPTIONS = (
-    *("ssl_ca_certs", "ssl_ca_data", "ssl_ca_path", "ssl_cert_reqs", "ssl_certfile"),
-    *("ssl_check_hostname", "ssl_ciphers", "ssl_exclude_verify_flags"),
-    *("ssl_include_verify_flags", "ssl_keyfile", "ssl_min_version", "ssl_password"),
-)
-TLS_FILE_OPTIONS = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
-IGNORED_OPTIONS = (
+IGNORED_OPTIONS: Final = (
     *("socket_timeout", "socket_connect_timeout", "timeout", "health_check_interval"),
     *("retry", "retry_on_error", "retry_on_timeout", "protocol", "legacy_responses"),
     *("decode_responses", "encoding", "encoding_errors", "parser_class", "socket_read_size"),
@@ -38,230 +26,162 @@ IGNORED_OPTIONS = (
 """redis-py options that are accepted but have no effect: Concord sets its own timeouts, never
 retries, and does its own encoding and parsing.
 """
-_TCP_OPTIONS = ("host", "port", "socket_keepalive", "socket_keepalive_options")
-_COMMON_OPTIONS = (
-    *("db", "username", "password", "credential_provider", "client_name", "max_connections"),
-)
-_OPTIONS_BY_SCHEME = {
-    "redis": (*_COMMON_OPTIONS, *_TCP_OPTIONS),
-    "rediss": (*_COMMON_OPTIONS, *_TCP_OPTIONS, *TLS_OPTIONS),
-    "unix": (*_COMMON_OPTIONS, "path"),
+_SENTINEL_OPTIONS: Final = ("is_master", "check_connection", "connection_pool")
+"""Concord queries the Sentinels itself, and always for the primary."""
+_MAINTENANCE_PREFIXES: Final = ("maint_notifications_", "oss_cluster_maint_", "orig_")
+"""What a pool of redis-py 7 adds for push messages, which would pass for replies."""
+_REFUSED_OPTIONS: Final = {
+    "ssl_validate_ocsp": "it makes requests without a deadline",
+    "ssl_validate_ocsp_stapled": "it makes requests without a deadline",
+    "command_packer": "Concord encodes its commands itself",
 }
-_KEEPALIVE = {
+_KEEPALIVE: Final = {
     getattr(socket, name): value
     for name, value in {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}.items()
     if hasattr(socket, name)
 }
-_CERT_REQS = {
+_CERT_REQS: Final = {
     spelling: mode
     for mode in ssl.VerifyMode
     for spelling in (mode.name, mode.name.removeprefix("CERT_"), str(mode.value))
 }
 
 
-@dataclass(frozen=True, slots=True, kw_only=True, repr=False)
-class ConnectionOptions:
-    """How to connect and log in to one Redis server."""
-
-    scheme: str
-    """The URL's scheme: ``redis``, ``rediss`` or ``unix``."""
-    socket: Mapping[str, Any]
-    """The address, and the options for TCP and TLS, under redis-py's names."""
-    database: int
-    username: str
-    password: str
-    credential_provider: CredentialProvider | None
-    client_name: str
-    max_connections: int | None
-
-    @property
-    def address(self) -> tuple[str, int]:
-        """The host and port of a TCP server."""
-        return self.socket.get("host", "localhost"), self.socket.get("port", 6379)
-
-    def credentials(self) -> tuple[str, ...]:
-        """Return the arguments for Redis's AUTH command, or an empty tuple if there is no login.
-
-        A credential provider is called each time, so a new connection gets the current token.
-        """
-        if self.credential_provider is not None:
-            return tuple(self.credential_provider.get_credentials())
-        if self.username:
-            return self.username, self.password
-        return (self.password,) if self.password else ()
-
-    def tls_file_problem(self) -> str | None:
-        """Describe the first TLS file that cannot be used, or return None."""
-        paths = [self.socket[name] for name in TLS_FILE_OPTIONS if self.socket.get(name)]
-        return tls.file_problem(paths, has_password="ssl_password" in self.socket)
-
-    def tls_context(self) -> ssl.SSLContext | None:
-        """Reload the TLS files, so that renewed certificates apply. Return None without TLS."""
-        if self.scheme != "rediss":
-            return None
-        option = self.socket.get
-        context = ssl.create_default_context()
-        mode = option("ssl_cert_reqs", ssl.CERT_REQUIRED)
-        context.check_hostname = mode != ssl.CERT_NONE and option("ssl_check_hostname", True)
-        context.verify_mode = mode
-        for flag in option("ssl_include_verify_flags", ()):
-            context.verify_flags |= flag
-        for flag in option("ssl_exclude_verify_flags", ()):
-            context.verify_flags &= ~flag
-        if certificate := option("ssl_certfile"):
-            context.load_cert_chain(certificate, option("ssl_keyfile"), option("ssl_password"))
-        if any(trusted := (option("ssl_ca_certs"), option("ssl_ca_path"), option("ssl_ca_data"))):
-            context.load_verify_locations(*trusted)
-        if version := option("ssl_min_version"):
-            context.minimum_version = version
-        if ciphers := option("ssl_ciphers"):
-            context.set_ciphers(ciphers)
-        return context
-
-    def configure_tcp(self, sock: Any) -> None:
-        """Turn off Nagle's algorithm on a connected socket, and turn on keepalives."""
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if self.socket.get("socket_keepalive", True):
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            for name, value in self.socket.get("socket_keepalive_options", _KEEPALIVE).items():
-                sock.setsockopt(socket.IPPROTO_TCP, name, value)
-
-
-def parse_options(location: str, objects: Mapping[str, Any] | None = None) -> ConnectionOptions:
-    """Parse a Redis URL into connection options, as redis-py and Celery do.
-
-    `objects` holds further options whose values are Python objects, and so cannot be written in a
-    URL.
-
-    Raises:
-        ValueError: the URL or one of its options is invalid. The message holds no
-            password.
-    """
+def library_url(location: str) -> str:
+    """Return a URL for redis-py. Raises ValueError for one that it would reject or misread."""
     if not is_well_formed(location):
         raise ValueError(MALFORMED)
-    parts = urlsplit(location)
-    options = parse_url(location)
-    if not {"db", "path"} & options.keys() and parts.path.strip("/"):
-        # redis-py would silently use database 0, even if the location is a list of URLs.
-        raise ValueError("The path of the URL must be the number of a database.")
-    if options.get("db", 0) < 0:
-        raise ValueError(f"The number of the database must be 0 or more, not {options['db']}.")
-    if parts.scheme != "unix":
-        validate_host(parts.hostname)
-    elif "path" not in options:
-        raise ValueError("The URL must name the socket's file, as in unix:///run/redis.sock.")
-    if "socket_keepalive_options" in options:
+    parts = split_url(location)
+    if not location.startswith(("redis://", "rediss://", "unix://")):
+        raise ValueError("The URL must begin with redis://, rediss:// or unix://.")
+    unused = (*IGNORED_OPTIONS, *_SENTINEL_OPTIONS)
+    used = [each for each in parts.query.split("&") if each.partition("=")[0] not in unused]
+    parts = parts._replace(query="&".join(used))
+    if "socket_keepalive_options" in typed(dict(parse_qsl(parts.query))):
         raise ValueError(
             "The option 'socket_keepalive_options' cannot be given in a URL, because its value "
             "is a dict."
         )
-    options = {**(objects or {}), **options}
-    for name in ("connection_class", *IGNORED_OPTIONS):
-        options.pop(name, None)
-    for name in options:
-        if name not in _OPTIONS_BY_SCHEME[parts.scheme]:
-            # With an @ in the query, the option's name may be the middle of a password.
-            raise ValueError(MALFORMED if "@" in parts.query else _unsupported(name, parts.scheme))
-    if "ssl_cert_reqs" in options:
-        options["ssl_cert_reqs"] = _verify_mode(options["ssl_cert_reqs"])
-    if "ssl_keyfile" in options and "ssl_certfile" not in options:
-        raise ValueError("The option 'ssl_keyfile' needs 'ssl_certfile' as well.")
-    return ConnectionOptions(
-        scheme=parts.scheme,
-        database=options.pop("db", 0),
-        username=options.pop("username", ""),
-        password=options.pop("password", ""),
-        credential_provider=_credential_provider(options.pop("credential_provider", None)),
-        client_name=options.pop("client_name", ""),
-        max_connections=options.pop("max_connections", None),
-        socket=options,
+    options = redis.connection.parse_url(join_url(parts))
+    if not {"db", "path"} & options.keys() and parts.path.strip("/"):
+        # redis-py would silently use database 0, even if the location is a list of URLs.
+        raise ValueError("The path of the URL must be the number of a database.")
+    if parts.scheme != "unix":
+        validate_host(parts.hostname)
+    elif "path" not in options:
+        raise ValueError("The URL must name the socket's file, as in unix:///run/redis.sock.")
+    return join_url(parts)
+
+
+def typed(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert the values that are text, as redis-py does in a URL. Raises ValueError."""
+    parsers: dict[str, Any] = {"port": int, "ssl_min_version": int}
+    parsers |= redis.connection.URL_QUERY_ARGUMENT_PARSERS
+    converted = dict(options)
+    for name, value in options.items():
+        if isinstance(value, str) and name in parsers and name not in IGNORED_OPTIONS:
+            try:
+                converted[name] = parsers[name](value)
+            except TypeError, ValueError:
+                rule = "an integer" if parsers[name] is int else "written as in redis-py's URLs"
+                raise ValueError(f"The option {name!r} must be {rule}.") from None
+    return converted
+
+
+def safe_arguments(pool: Any, url: str) -> dict[str, Any]:
+    """Return the arguments with which a pool for `url` must connect. Raises ValueError."""
+    if getattr(pool, "cache", None) is not None:
+        raise ValueError(_refusal("cache_config", "Concord's replies do not pass through it"))
+    arguments = {
+        name: value
+        for name, value in typed(pool.connection_kwargs).items()
+        if name not in (*IGNORED_OPTIONS, *_SENTINEL_OPTIONS)
+        and not name.startswith(_MAINTENANCE_PREFIXES)
+    }
+    for name, text in parse_qsl(split_url(url).query):
+        if arguments.get(name) == unquote(text):
+            arguments[name] = text  # Up to version 8.0, redis-py decodes a query twice.
+    for name, reason in _REFUSED_OPTIONS.items():
+        if arguments.get(name):
+            raise ValueError(_refusal(name, reason))
+    arguments["db"] = database = arguments.get("db") or 0
+    if type(database) is not int or database < 0:
+        raise ValueError("The number of the database must be 0 or more.")
+    if provider := arguments.get("credential_provider"):
+        login = {"username": None, "password": None}
+        arguments |= login | {"credential_provider": _credential_provider(provider)}
+    if "path" not in arguments:
+        arguments["socket_keepalive"] = arguments.get("socket_keepalive") is not False
+        if not isinstance(arguments.get("socket_keepalive_options"), Mapping):
+            arguments["socket_keepalive_options"] = _KEEPALIVE
+    if issubclass(pool.connection_class, redis.SSLConnection):
+        arguments |= _tls_arguments(arguments)
+    return arguments
+
+
+def unknown_option(error: Exception, names: Iterable[str], connection_class: type) -> str | None:
+    """Return the message for an option that has made a connection's constructor raise `error`."""
+    known = {
+        name
+        for base in connection_class.__mro__[:-1]
+        for name in inspect.signature(base.__init__).parameters  # type: ignore[misc]
+    } - {"self", "args", "kwargs", *IGNORED_OPTIONS}
+    name = next((name for name in names if name not in known and repr(name) in str(error)), None)
+    if name is None:
+        return None
+    if name.startswith("ssl") and not issubclass(connection_class, redis.SSLConnection):
+        return f"The option {name!r} is for TLS: begin the URL with rediss://, or remove it."
+    return (
+        f"{unknown_message('option', name, known)} Correct the option, remove it, or install a "
+        f"redis-py that has it instead of {redis.__version__}."
     )
 
 
-def parse_url(location: str) -> dict[str, Any]:
-    """Return the parts and the typed options of a Redis URL. Raises ValueError.
-
-    This follows redis-py 8. Older versions decode the query twice, and leave TLS options as text.
-    """
-    parts = urlsplit(location)
-    if parts.scheme not in _OPTIONS_BY_SCHEME or not location.startswith(f"{parts.scheme}://"):
-        raise ValueError("The URL must begin with redis://, rediss:// or unix://.")
-    options: dict[str, Any] = {}
-    for name, (text, *_) in parse_qs(parts.query).items():
-        convert, rule = _TYPES.get(name, (str, "text"))
-        try:
-            options[name] = convert(text)
-        except KeyError, ValueError:
-            raise ValueError(f"The option {name!r} must be {rule}.") from None
-    quoted = {"username": parts.username, "password": parts.password}
-    if parts.scheme == "unix":
-        quoted["path"] = parts.path
-    else:
-        quoted["host"] = parts.hostname
-        if parts.port:
-            options["port"] = parts.port
-        with suppress(ValueError):
-            options.setdefault("db", int(unquote(parts.path).replace("/", "")))
-    return options | {name: unquote(text) for name, text in quoted.items() if text}
+def refuse_overrides(cls: type, methods: Iterable[str], *, option: str) -> None:
+    """Raise ValueError if a site's class replaces one of the methods that Concord never calls."""
+    own = [base for base in cls.__mro__[:-1] if not is_of_library(base.__module__)]
+    for method in methods:
+        if any(method in vars(base) for base in own):
+            raise ValueError(
+                f"The class of {option!r} overrides {method}(), which Concord would bypass in "
+                "order to keep its deadline. Remove the override, or use an entry without it."
+            )
 
 
-def to_bool(text: str) -> bool:
-    """Read a flag in a URL as redis-py does."""
-    return text.lower() not in ("0", "f", "false", "n", "no")
+def is_of_library(path: object) -> bool:
+    """Return whether a dotted path names a part of redis-py, django-redis or Python."""
+    return str(path).partition(".")[0] in {"redis", "django_redis", "abc", "typing"}
 
 
-def _verify_flags(text: str) -> list[ssl.VerifyFlags]:
-    return [ssl.VerifyFlags[name.strip("[] ")] for name in text.split(",")]
+def _refusal(name: str, reason: str) -> str:
+    return f"The option {name!r} is not supported, because {reason}. Remove it."
 
 
-_TYPES: Mapping[str, tuple[Callable[[str], object], str]] = {
-    **dict.fromkeys(("db", "port", "max_connections", "ssl_min_version"), (int, "an integer")),
-    **dict.fromkeys(("socket_timeout", "socket_connect_timeout", "timeout"), (float, "a number")),
-    **dict.fromkeys(("socket_keepalive", "ssl_check_hostname"), (to_bool, "true or false")),
-    **dict.fromkeys(
-        ("ssl_include_verify_flags", "ssl_exclude_verify_flags"),
-        (_verify_flags, "names of ssl.VerifyFlags, separated by commas"),
-    ),
-}
-
-
-def _unsupported(name: str, scheme: str) -> str:
-    if scheme != "rediss" and (name == "ssl" or name in TLS_OPTIONS):
-        return f"The option {name!r} is for TLS: begin the URL with rediss://, or remove it."
-    known = _OPTIONS_BY_SCHEME[scheme]
-    return f"{unknown_message('option', name, known)} Correct the option or remove it."
-
-
-def _verify_mode(value: str) -> ssl.VerifyMode:
-    """Convert the `ssl_cert_reqs` option to an `ssl.VerifyMode`, or raise ValueError.
-
-    Both redis-py's spelling (`required`) and Celery's (`CERT_REQUIRED`) are accepted.
-    """
-    mode = _CERT_REQS.get(value.upper())
+def _tls_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Accept Celery's spelling of `ssl_cert_reqs`, and verify the host name by default."""
+    mode = _CERT_REQS.get(str(arguments.get("ssl_cert_reqs", "required")).upper())
     if mode is None:
         raise ValueError(
             "The option 'ssl_cert_reqs' must be required, optional or none (or CERT_REQUIRED, "
             "CERT_OPTIONAL or CERT_NONE)."
         )
-    return mode
+    if arguments.get("ssl_keyfile") and not arguments.get("ssl_certfile"):
+        raise ValueError("The option 'ssl_keyfile' needs 'ssl_certfile' as well.")
+    checks_host = mode != ssl.CERT_NONE and arguments.get("ssl_check_hostname", True)
+    return {"ssl_cert_reqs": mode, "ssl_check_hostname": checks_host}
 
 
-def _credential_provider(value: object) -> CredentialProvider | None:
-    """Convert the `credential_provider` option to a CredentialProvider, or None if it is unset.
-
-    The option may be an instance, as in redis-py, or the dotted path of a class, as in Celery.
-    Raises ValueError if it is invalid.
-    """
-    if value is None:
-        return None
-    from redis import CredentialProvider
-
+def _credential_provider(value: object) -> redis.CredentialProvider:
+    """Return an instance, as in redis-py, or load the dotted path of a class, as in Celery."""
     if isinstance(value, str):
         try:
             value = pkgutil.resolve_name(value)()
-        except (ImportError, AttributeError, TypeError) as error:
-            raise ValueError(f"The 'credential_provider' cannot be loaded: {error}.") from None
-    if not isinstance(value, CredentialProvider):
+        except (ImportError, AttributeError, TypeError, ValueError) as error:
+            raise ValueError(
+                f"The 'credential_provider' cannot be loaded, because of a {type(error).__name__}. "
+                "Give the dotted path of a class that takes no arguments."
+            ) from None
+    if not isinstance(value, redis.CredentialProvider):
         raise ValueError(  # noqa: TRY004 - like every other invalid option
             "The option 'credential_provider' must be a redis.CredentialProvider, not a "
             f"{type(value).__name__}."

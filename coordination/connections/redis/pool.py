@@ -1,23 +1,24 @@
 """The pool of connections to one Redis server. It is never shared between processes."""
 
 import weakref
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Callable
 
-from coordination.connections import tls
 from coordination.connections.idle_pool import AbandonedCall, IdlePool, drop_abandoned
-from coordination.connections.redis.address import address_of, moved_to
+from coordination.connections.redis.address import Address, address_of, moved_to
 from coordination.connections.redis.commands import Command, encode_commands
 from coordination.connections.redis.connection import (
     RedisConnection,
     RedisConnectionLost,
     describe_failure,
-    seconds_left,
 )
 from coordination.connections.redis.errors import RedisReplyError
-from coordination.connections.redis.options import ConnectionOptions, parse_options
+from coordination.connections.redis.opener import RedisOpener
+from coordination.runtime import clock
 
 IDLE_MAX = 32
+
+type OpenerSource = Callable[[], RedisOpener]
+"""Returns the same opener each time. May raise RedisConnectionLost or ValueError until then."""
 
 
 class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
@@ -28,44 +29,46 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
     def __init__(
         self,
         location: str,
+        opener: OpenerSource,
         *,
         connect_ms: int,
         protocol: int = 2,
-        objects: Mapping[str, Any] | None = None,
+        server: Address | None = None,
     ) -> None:
-        """Parse the URL, without connecting. `protocol` is the RESP version, 2 or 3.
+        """Store the settings, without connecting.
 
-        `objects` are the redis-py options that a URL cannot hold.
-
-        Raises:
-            ValueError: the URL or one of its options is invalid.
+        Args:
+            location: the server's URL, for messages.
+            opener: opens the connections.
+            connect_ms: how long TCP and TLS may each take.
+            protocol: the RESP version, 2 or 3.
+            server: a host and port to use in place of the opener's.
         """
-        self._options = parse_options(location, objects)
         self.address = address_of(location)
         self.location = location
-        """The URL, including the password."""
-        self._connect_ms, self._protocol, self._objects = connect_ms, protocol, objects
-        self._idle_max = min(IDLE_MAX, self._options.max_connections or IDLE_MAX)
+        self._opener = opener
+        self._connect_ms = connect_ms
+        self._protocol = protocol
+        self._server = server
+        self._idle_max = IDLE_MAX
         super().__init__()
         # Abandoned calls do not refer to the pool. The garbage collector might finalize their
         # sockets first.
         weakref.finalize(self, drop_abandoned, self._abandoned).atexit = False
 
     @property
-    def database(self) -> int:
-        """The number of the Redis database."""
-        return self._options.database
-
-    @property
     def host(self) -> str:
-        """The server's host name or IP address."""
-        return self._options.address[0]
+        """The host name or IP address of a server that has responded."""
+        return (self._server or self._opener().address)[0]
 
     def for_server(self, host: str, port: int) -> RedisPool:
         """Return a pool for another server, with the same credentials and options."""
-        location = moved_to(self.location, host, port)
         return RedisPool(
-            location, connect_ms=self._connect_ms, protocol=self._protocol, objects=self._objects
+            moved_to(self.location, host, port),
+            self._opener,
+            connect_ms=self._connect_ms,
+            protocol=self._protocol,
+            server=(host, port),
         )
 
     def acquire(self, until: float) -> RedisConnection:
@@ -81,8 +84,7 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
         """Ping the server on a new connection, and close it. Raises like `acquire`."""
         connection = self._open(until)
         try:
-            connection.send(encode_commands([("PING",)]), until)
-            check_handshake_reply(("PING",), connection.read(until))
+            connection.call("PING", until=until)
         finally:
             connection.close()
 
@@ -98,67 +100,45 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
         self.drop()
 
     def _open(self, until: float) -> RedisConnection:
-        if problem := self._options.tls_file_problem():
-            raise RedisConnectionLost(problem)
-        handshake = handshake_commands(self._options, protocol=self._protocol)
-        address = self._resolve_address(until)
         try:
-            timeout_s = min(seconds_left(until), self._connect_ms / 1000)
-            connection = RedisConnection(self._options, address, timeout_s=timeout_s)
-        except (OSError, ValueError) as error:  # ValueError: a host such as a..b
-            where = "" if address == self._options.address else f" to {address[0]}:{address[1]}"
-            raise self._setup_error(describe_failure(error, f"connecting{where}")) from error
+            opener = self._opener()
+        except ValueError as error:  # which the system checks report too
+            raise RedisConnectionLost(str(error).rstrip(".")) from None
+        self._idle_max = min(IDLE_MAX, opener.max_connections)
+        return self._open_with(opener, self._server, until)
+
+    def _open_with(
+        self, opener: RedisOpener, server: Address | None, until: float
+    ) -> RedisConnection:
+        timeout_s = min(until - clock.monotonic(), self._connect_ms / 1000)
+        if timeout_s <= 0:
+            raise RedisConnectionLost(describe_failure(TimeoutError(), "connecting"))
+        connection = opener.open(server, timeout_s=timeout_s, until=until)
         try:
-            connection.send(encode_commands(handshake), until)
-            for command in handshake:
-                check_handshake_reply(command, connection.read(until))
+            commands = self._setup_commands(opener)
+            connection.send(encode_commands(commands), until)
+            for name, *_arguments in commands:
+                # The name is only a label: an account that may not set it can still work.
+                if (
+                    isinstance(reply := connection.read(until), RedisReplyError)
+                    and name != "CLIENT"
+                ):
+                    raise reply
         except RedisConnectionLost as lost:
             connection.close()
-            raise self._setup_error(str(lost)) from lost
+            raise opener.explain(str(lost)) from lost
         except BaseException:
             connection.close()
             raise
         return connection
 
-    def _setup_error(self, reason: str) -> RedisConnectionLost:
-        uses_tls = self._options.scheme == "rediss"
-        return RedisConnectionLost(tls.with_advice(reason) if uses_tls else reason)
-
-    def _resolve_address(self, until: float) -> tuple[str, int]:
-        """Return the host and port for a new connection.
-
-        The Sentinel subclass looks up the current primary, and raises RedisConnectionLost if that
-        fails.
-        """
-        return self._options.address
-
-
-def handshake_commands(options: ConnectionOptions, *, protocol: int) -> list[Command]:
-    """Return the commands that set up a new connection. Raises RedisConnectionLost."""
-    try:
-        credentials = options.credentials()
-    except Exception as error:
-        raise RedisConnectionLost(
-            f"the credential provider raised {type(error).__name__}, so the connection to Redis "
-            "could not be authenticated"
-        ) from error
-    commands: list[Command] = []
-    if credentials:
-        commands.append(("AUTH", *credentials))
-    if options.database:
-        commands.append(("SELECT", options.database))
-    if protocol != 2:
-        commands.append(("HELLO", protocol))
-    if options.client_name:
-        commands.append(("CLIENT", "SETNAME", options.client_name))
-    if options.scheme == "rediss" and not commands:
-        # Reading a reply consumes the TLS session tickets, which would look like unread data.
-        commands.append(("PING",))
-    return commands
-
-
-def check_handshake_reply(command: Command, reply: object) -> None:
-    """Raise the reply to one of the `handshake_commands` if it makes the connection unusable."""
-    # The name is only a label: an account that may not set it can still work.
-    if isinstance(reply, RedisReplyError) and command[0] != "CLIENT":
-        raise reply
+    def _setup_commands(self, opener: RedisOpener) -> list[Command]:
+        commands: list[Command] = []
+        if self._protocol != 2:
+            commands.append(("HELLO", self._protocol))
+        if opener.client_name:
+            commands.append(("CLIENT", "SETNAME", opener.client_name))
+        if opener.uses_tls and not commands and not opener.awaits_reply:
+            # Reading a reply consumes the TLS session tickets, which would look like unread data.
+            commands.append(("PING",))
+        return commands

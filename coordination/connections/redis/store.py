@@ -1,18 +1,25 @@
 """The client of one Redis store. Each command has a deadline and is never applied twice.
 
-The store opens its own sockets, writes commands straight to them, and parses replies with hiredis.
-That takes about 60% of the CPU time of redis-py's client, no hidden retry can apply one ``INCR``
-several times, and the deadline holds even if a reply trickles in. So no guarantee depends on the
-version of redis-py.
+redis-py or django-redis opens each connection. The store then sends the commands itself, because
+redis-py's client lacks four things:
+
+1. One deadline for a whole call. Its timeouts start again at each read, so a reply that trickles in
+   outlasts them.
+2. No hidden resend. By default, it can apply one ``INCR`` several times.
+3. The difference between "not applied" and "unknown". It reports both as a lost connection.
+4. A query of the Sentinels that has a deadline and follows a failover at once.
 
 Cluster mode is detected right after the first call.
 """
 
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import cache, partial
 from typing import Any
 
 from coordination.connections import per_test_namespace
+from coordination.connections.redis.address import identity_of
 from coordination.connections.redis.cluster import ClusterRouter, is_redirect
 from coordination.connections.redis.commands import Argument, Command, is_write
 from coordination.connections.redis.connection import (
@@ -27,10 +34,10 @@ from coordination.connections.redis.errors import (
     raise_batch_error,
     translate_reply,
 )
+from coordination.connections.redis.opener import RedisOpener
 from coordination.connections.redis.pending_replies import PendingCommands, PendingScript
 from coordination.connections.redis.script_guard import HIDE_ABSENT_KEY, guarded, with_absent_key
-from coordination.connections.redis.sentinel.pool import SentinelPool, make_pool
-from coordination.connections.redis.sentinel.watcher import PrimaryWatcher
+from coordination.connections.redis.sentinel.pool import PrimaryPool
 from coordination.connections.redis.single_server_client import RedisServer
 from coordination.connections.redis.slots import slot_of, slot_of_key, with_prefix
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
@@ -61,7 +68,7 @@ class RedisStore:
             location: a ``redis://``, ``rediss://`` or ``unix://`` URL, or
                 ``redis+sentinel://HOST,HOST/SERVICE/DATABASE``.
             options: ``connect_ms`` and ``deadline_ms``, the default timeouts; ``protocol``, 3 for
-                RESP3; ``objects``, the redis-py options that a URL cannot hold; and
+                RESP3; ``server``, a `CacheServer` that connects in place of the URL; and
                 ``store_prefix``, the store's PREFIX.
         """
         limits: Mapping[str, Any] = options or {}
@@ -69,15 +76,19 @@ class RedisStore:
         self._settings = UsedServer(REDIS, alias, location, limits)
         self._store_prefix = _store_prefix_of(limits)
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
-        try:
-            pool = make_pool(
-                location,
-                connect_ms=limits.get("connect_ms", CONNECT_MS),
-                protocol=limits.get("protocol", 2),
-                objects=limits.get("objects"),
-            )
-        except ValueError as error:
-            raise InvalidArgument(f"Redis store {alias!r}: {error}", store=alias) from None
+        server = limits.get("server")
+        self._opener = cache(server.opener if server else partial(RedisOpener.of_url, location))
+        # A site's factory may import its models or make requests, so it runs only when needed.
+        if server is None or not server.has_own_factory:
+            self.check_options()
+        self.database = identity_of(location)[1]
+        """The number of the Redis database."""
+        pool = PrimaryPool(
+            location,
+            self._opener,
+            connect_ms=limits.get("connect_ms", CONNECT_MS),
+            protocol=limits.get("protocol", 2),
+        )
         self._server = RedisServer(alias, pool)
         """The server that LOCATION names."""
         self._cluster: ClusterRouter | None = None
@@ -105,16 +116,14 @@ class RedisStore:
         """Whether the server is known to be no cluster, so that a command may have any keys."""
         return not self._may_be_cluster and self._cluster is None
 
-    @property
-    def database(self) -> int:
-        """The number of the Redis database."""
-        return self._server.pool.database
-
-    @property
-    def watcher(self) -> PrimaryWatcher | None:
-        """What cuts connections to a former primary. None without Sentinel."""
-        pool = self._server.pool
-        return pool.watcher if isinstance(pool, SentinelPool) else None
+    def check_options(self) -> None:
+        """Raise InvalidArgument if an option cannot work. This runs the site's own factory."""
+        try:
+            with suppress(RedisConnectionLost):  # which the first call reports
+                self._opener()
+        except ValueError as error:
+            message = f"Redis store {self.alias!r}: {error}"
+            raise InvalidArgument(message, store=self.alias, reason=str(error)) from None
 
     def call(self, *command: Argument, deadline_ms: int | None = None) -> Any:
         """Send one command and return its reply: bytes, int, None or a list of these.

@@ -428,12 +428,12 @@ def test_unsupported_option_names_the_alternative(settings, backend, options, al
     assert alternative in message.msg
 
 
-def test_own_connection_factory_in_the_settings_is_rejected(settings):
+def test_missing_connection_factory_in_the_settings_is_rejected(settings):
     settings.DJANGO_REDIS_CONNECTION_FACTORY = "shop.TokenFactory"
 
     (message,) = messages(settings, default=entry("WriteNotifyCache", **CLIENT))
 
-    assert "CONNECTION_POOL_KWARGS" in message.msg
+    assert "'CONNECTION_FACTORY' cannot be imported" in message.msg
     assert not messages(settings, default=entry("WriteNotifyCache"))
 
 

@@ -12,12 +12,13 @@ from celery import Celery
 
 from config.servers.ports import free_port
 from coordination import queue, registry
-from coordination.connections.redis.aio import AsyncRedisConnection
 from coordination.connections.redis.cluster import ClusterRouter
+from coordination.connections.redis.opener import RedisOpener
 from coordination.connections.redis.pool import RedisPool
 from coordination.connections.redis.single_server_client import RedisServer
 from coordination.connections.redis.slots import NodeAddress
 from coordination.connections.redis.store import RedisStore
+from coordination.connections.redis.threaded import ThreadedRedis
 from coordination.consensus.stores.redis.acceptor import RedisAcceptor
 from coordination.counters.core.types import CounterChange, CounterOperation, CounterRules
 from coordination.counters.stores.redis.store import RedisCounterStore
@@ -167,8 +168,10 @@ def test_removed_server_is_ignored_and_disconnected(
     removed = OwnRedis(tmp_path, "--cluster-enabled", "yes", "--cluster-port", str(free_port()))
     try:
         ends_at = time.monotonic() + 10
+        opener = RedisOpener.of_url(redis_cluster.url)
         cluster = ClusterRouter(
-            RedisServer("redis", RedisPool(redis_cluster.url, connect_ms=1_000)), ends_at
+            RedisServer("redis", RedisPool(redis_cluster.url, lambda: opener, connect_ms=1_000)),
+            ends_at,
         )
 
         cluster.refresh(
@@ -182,19 +185,17 @@ def test_removed_server_is_ignored_and_disconnected(
         removed.kill()
 
 
-async def test_asyncio_connection_goes_to_the_server_of_its_key(
+async def test_feed_reads_a_stream_on_any_server(
     store: RedisStore, redis_cluster: RedisCluster
 ) -> None:
-    first = KEYS[0]
-    other = next(
-        key for key in KEYS if redis_cluster.server_of(key) is not redis_cluster.server_of(first)
-    )
-    connection = AsyncRedisConnection("redis", redis_cluster.url, location_of=store.location_of)
+    streams = {redis_cluster.server_of(key): key for key in map("stream-{}".format, range(30))}
+    connection = ThreadedRedis(store)
 
-    assert await connection.call("SET", first, "x") == b"OK"
-    with pytest.raises(StoreUnavailable, match="MOVED"):
-        await connection.call("SET", other, "y")
-    assert await connection.call("SET", other, "y") == b"OK"
+    assert len(streams) == 3
+    for key in streams.values():
+        store.call("XADD", key, "1-0", "body", "x")
+        reply = await connection.call("XREAD", "BLOCK", 10, "STREAMS", key, "0", block_ms=10)
+        assert reply[0][0].endswith(key.encode())
     await connection.aclose()
 
 

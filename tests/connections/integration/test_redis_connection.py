@@ -9,16 +9,14 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from coordination.connections.redis.aio import AsyncRedisConnection
-from coordination.connections.redis.connection import RedisConnection
 from coordination.connections.redis.errors import RedisReplyError
-from coordination.connections.redis.options import parse_options
+from coordination.connections.redis.opener import RedisOpener
 from coordination.connections.redis.store import RedisStore
+from coordination.connections.redis.threaded import ThreadedRedis
 from coordination.exceptions import (
     InvalidArgument,
     NotSupportedByStore,
@@ -27,7 +25,7 @@ from coordination.exceptions import (
 )
 from coordination.runtime import clock, deadlines
 from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own_redis, tls_url
-from tests.support.deadlines import GENEROUS_S, within
+from tests.support.deadlines import GENEROUS_S, times_out
 from tests.support.runtime.forked_child import fork, succeeded
 
 __all__ = ["own_redis", "tls_url"]
@@ -38,15 +36,6 @@ def store(own_redis: OwnRedis) -> Iterator[RedisStore]:
     store = RedisStore("redis", own_redis.url)
     yield store
     store.close()
-
-
-@contextmanager
-def times_out(error: type[Exception], *, after_s: float) -> Iterator[None]:
-    """Assert that the block raises `error` at its deadline, neither sooner nor much later."""
-    started = time.monotonic()
-    with within(after_s), pytest.raises(error):
-        yield
-    assert time.monotonic() - started > after_s - 0.05
 
 
 def test_replies_come_as_redis_sent_them(store: RedisStore) -> None:
@@ -150,7 +139,7 @@ def test_nothing_is_sent_after_the_deadline_of_the_call(
     store: RedisStore, own_redis: OwnRedis
 ) -> None:
     store.call("PING")
-    connection = AsyncRedisConnection("redis", own_redis.url)
+    connection = ThreadedRedis(store)
 
     for send in (
         lambda: store.pipeline([("INCR", "n"), ("INCR", "n")]),
@@ -295,12 +284,10 @@ def test_wrong_password_raises_store_unavailable(own_redis: OwnRedis) -> None:
 
 def test_collected_connection_closes_its_socket_without_a_warning(recwarn):
     with socket.create_server(("127.0.0.1", 0)) as server:
-        options = parse_options(f"redis://127.0.0.1:{server.getsockname()[1]}")
+        opener = RedisOpener.of_url(f"redis://127.0.0.1:{server.getsockname()[1]}")
         gc.collect()
         recwarn.clear()  # of what earlier tests have left
-        connection = RedisConnection.__new__(RedisConnection)
-        gc.collect(0)  # A collection while it connects makes the socket the first to be finalized.
-        connection.__init__(options, options.address, timeout_s=GENEROUS_S)
+        connection = opener.open(None, timeout_s=GENEROUS_S, until=clock.monotonic() + GENEROUS_S)
         connection.cycle = connection
         del connection
         gc.collect()
@@ -399,63 +386,38 @@ def test_invalid_url_is_rejected_before_connecting(location: str) -> None:
         RedisStore("redis", location)
 
 
-@pytest.mark.alone
-async def test_the_asyncio_connection_waits_for_a_stream_and_keeps_its_deadline(
-    own_redis: OwnRedis,
-) -> None:
-    reader = AsyncRedisConnection("redis", own_redis.url)
-    writer = AsyncRedisConnection("redis", own_redis.url)
-    waiting = asyncio.ensure_future(
-        reader.blocking("XREAD", "BLOCK", 5000, "STREAMS", "feed", "0", block_ms=5000)
-    )
-    await writer.call("XADD", "feed", "1-0", "body", "x")
+async def test_a_coroutine_waits_for_a_stream_without_blocking_its_loop(store: RedisStore) -> None:
+    reader = ThreadedRedis(store)
+    command = ("XREAD", "BLOCK", 20_000, "STREAMS", "feed", "0")
+    waiting = asyncio.ensure_future(reader.call(*command, block_ms=20_000))
+    await asyncio.sleep(0)
+
+    store.call("XADD", "feed", "1-0", "body", "x")
 
     assert (await waiting)[0][0] == b"feed"
-    own_redis.freeze()
-    with within(0.2):
-        with pytest.raises(OutcomeUnknown):
-            await writer.call("PING", deadline_ms=200)
-    own_redis.thaw()
-    assert await writer.call("PING") == b"PONG"
     await reader.aclose()
-    await writer.aclose()
 
 
-async def test_a_cancelled_asyncio_call_does_not_leave_its_reply_to_the_next(
-    own_redis: OwnRedis,
+async def test_a_cancelled_call_of_a_coroutine_does_not_leave_its_reply_to_the_next(
+    store: RedisStore,
 ) -> None:
-    connection = AsyncRedisConnection("redis", own_redis.url)
-    await connection.call("PING")
-    own_redis.freeze()
-    task = asyncio.ensure_future(connection.call("ECHO", "old"))
-    for _ in range(20):  # let the event loop send the command
-        await asyncio.sleep(0)
+    reader = ThreadedRedis(store)
+    task = asyncio.ensure_future(reader.call("BLPOP", "old", 20, block_ms=20_000))
+    await asyncio.sleep(0)
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
-    own_redis.thaw()
+    store.call("RPUSH", "old", "x")
 
-    assert await connection.call("ECHO", "new") == b"new"
-    await connection.aclose()
-
-
-async def test_asyncio_connection_translates_errors(own_redis: OwnRedis) -> None:
-    unreachable = AsyncRedisConnection("redis", "redis://127.0.0.1:1/0")
-    with pytest.raises(StoreUnavailable, match="was not sent"):
-        await unreachable.call("PING")
-    connection = AsyncRedisConnection("redis", own_redis.url)
-    with pytest.raises(RedisReplyError, match="wrong number of arguments"):
-        await connection.call("INCR", "a", "b")
-    await connection.call("REPLICAOF", "127.0.0.1", 1)
-    with pytest.raises(StoreUnavailable, match="READONLY"):
-        await connection.call("SET", "n", 1)
-    await connection.aclose()
+    assert await reader.call("ECHO", "new") == b"new"
+    await reader.aclose()
 
 
 def test_connection_that_outlives_its_module_closes_quietly(own_redis):
     program = (
-        "import sys, time; from coordination.connections.redis import connection, pool\n"
-        "kept = pool.RedisPool(sys.argv[1], connect_ms=30_000).acquire(time.monotonic() + 30)\n"
+        "import sys, time; from coordination.connections.redis import connection, opener\n"
+        "kept = opener.RedisOpener.of_url(sys.argv[1]).open(\n"
+        "    None, timeout_s=30, until=time.monotonic() + 30)\n"
         "vars(connection).update(dict.fromkeys(vars(connection)))  # as at exit\n"
         "del kept"
     )

@@ -7,7 +7,6 @@ import redis
 from pytest_django import Settings
 
 from coordination import counter, lock, registry
-from coordination.connections.redis.aio import AsyncRedisConnection
 from coordination.connections.redis.sentinel import watcher
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
@@ -53,20 +52,6 @@ def test_counters_and_locks_continue_on_the_promoted_replica(
         assert client.role()[0] == "master"
 
 
-def test_a_dashboards_reader_finds_the_primary(location: str) -> None:
-    store = RedisStore("redis", location)
-
-    async def read() -> object:
-        connection = AsyncRedisConnection("redis", location, location_of=store.location_of)
-        try:
-            return (await connection.call("ROLE"))[0]
-        finally:
-            await connection.aclose()
-
-    assert asyncio.run(read()) == b"master"
-    store.close()
-
-
 @pytest.mark.slow
 def test_unknown_service_is_named_in_the_error(location: str) -> None:
     store = RedisStore("redis", location.replace("orders", "unknown"))
@@ -103,7 +88,7 @@ def test_every_connection_leaves_the_former_primary_when_sentinel_announces_a_sw
         connection = registry.aconnection("redis")
         await connection.call("PING")
         waiters = asyncio.gather(
-            connection.blocking("BLPOP", "nothing", 20, block_ms=20_000),
+            connection.call("BLPOP", "nothing", 20, block_ms=20_000),
             asyncio.to_thread(store.blocking, "BLPOP", "nothing", 20, block_ms=20_000),
             return_exceptions=True,
         )

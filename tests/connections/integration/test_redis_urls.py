@@ -1,12 +1,10 @@
-"""URLs that redis-py or Celery accept work on every kind of connection, or are rejected by name."""
+"""URLs that redis-py or Celery accept work, or are rejected by name."""
 
-import asyncio
 from contextlib import closing
 
 import pytest
 import redis
 
-from coordination.connections.redis.aio import AsyncRedisConnection
 from coordination.connections.redis.store import RedisStore
 from coordination.doctor import redis as redis_probe
 from coordination.exceptions import InvalidArgument, StoreUnavailable
@@ -22,23 +20,12 @@ class Tokens(redis.CredentialProvider):
         return "orders", self.current.strip()
 
 
-def call_async(url, *command):
-    async def call():
-        connection = AsyncRedisConnection("redis", url)
-        try:
-            return await connection.call(*command)
-        finally:
-            await connection.aclose()
-
-    return asyncio.run(call())
-
-
-def replies(url, *command):
-    """Return the replies of a blocking and an asyncio connection, after a Pub/Sub round trip."""
+def reply(url, *command):
+    """Return the reply to a command, after a Pub/Sub round trip."""
     with closing(RedisStore("redis", url)) as store, closing(store.subscribe("c")) as subscription:
         store.call("PUBLISH", "c", "é")
         assert subscription.message(10) == "é".encode()
-        return [store.call(*command), call_async(url, *command)]
+        return store.call(*command)
 
 
 def test_options_of_pools_and_parsers_do_not_change_replies(own_redis):
@@ -48,23 +35,23 @@ def test_options_of_pools_and_parsers_do_not_change_replies(own_redis):
         "decode_responses=True&encoding=latin-1&protocol=3",
         "retry_on_timeout=true&retry_on_error=x&socket_keepalive=yes",
     ):
-        assert replies(f"{own_redis.url}?{query}", "ECHO", "é") == ["é".encode()] * 2
+        assert reply(f"{own_redis.url}?{query}", "ECHO", "é") == "é".encode()
 
 
 def test_user_without_a_password_is_not_the_default_user(own_redis):
     with own_redis.client() as client:
         client.execute_command("ACL", "SETUSER", "orders", "on", "nopass", "~*", "&*", "+@all")
 
-    assert replies(own_redis.url.replace("//", "//orders@"), "ACL", "WHOAMI") == [b"orders"] * 2
+    assert reply(own_redis.url.replace("//", "//orders@"), "ACL", "WHOAMI") == b"orders"
 
 
 def test_client_name_is_set_where_the_account_may_set_it(own_redis):
     url = f"{own_redis.url}?client_name=shop"
-    assert replies(url, "CLIENT", "GETNAME") == [b"shop"] * 2
+    assert reply(url, "CLIENT", "GETNAME") == b"shop"
 
     with own_redis.client() as client:
         client.execute_command("ACL", "SETUSER", "default", "-client")
-    assert replies(url, "PING") == [b"PONG"] * 2
+    assert reply(url, "PING") == b"PONG"
 
 
 def test_each_new_connection_asks_the_credential_provider(own_redis, monkeypatch):
@@ -76,26 +63,22 @@ def test_each_new_connection_asks_the_credential_provider(own_redis, monkeypatch
         client.execute_command("ACL", "SETUSER", "orders", "resetpass", ">second")
         monkeypatch.setattr(Tokens, "current", "second")
         store.close()
-        assert store.call("ACL", "WHOAMI") == call_async(url, "ACL", "WHOAMI") == b"orders"
+        assert store.call("ACL", "WHOAMI") == b"orders"
 
         monkeypatch.setattr(Tokens, "current", None)
         store.close()
         with pytest.raises(StoreUnavailable, match="credential provider raised AttributeError"):
             store.call("PING")
-        with pytest.raises(StoreUnavailable, match="credential provider raised AttributeError"):
-            call_async(url, "PING")
 
 
 @pytest.mark.slow
 def test_celerys_spelling_of_ssl_cert_reqs_is_applied(tls_url):
     untrusted = tls_url.partition("?")[0]
 
-    assert replies(f"{tls_url}&ssl_cert_reqs=CERT_REQUIRED", "PING") == [b"PONG"] * 2
-    assert replies(f"{untrusted}?ssl_cert_reqs=CERT_NONE", "PING") == [b"PONG"] * 2
+    assert reply(f"{tls_url}&ssl_cert_reqs=CERT_REQUIRED", "PING") == b"PONG"
+    assert reply(f"{untrusted}?ssl_cert_reqs=CERT_NONE", "PING") == b"PONG"
     with pytest.raises(StoreUnavailable, match="CERTIFICATE_VERIFY_FAILED"):
         RedisStore("redis", f"{untrusted}?ssl_cert_reqs=CERT_REQUIRED").call("PING")
-    with pytest.raises(StoreUnavailable, match="CERTIFICATE_VERIFY_FAILED"):
-        call_async(f"{untrusted}?ssl_cert_reqs=CERT_REQUIRED", "PING")
 
 
 @pytest.mark.parametrize(

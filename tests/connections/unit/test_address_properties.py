@@ -8,8 +8,7 @@ from coordination.checks import check_server_settings
 from coordination.connections.rabbitmq.address import address_of
 from coordination.connections.rabbitmq.store import RabbitMQStore
 from coordination.connections.redis import address as redis_address
-from coordination.connections.redis.aio import AsyncRedisConnection
-from coordination.connections.redis.options import TLS_OPTIONS, parse_options
+from coordination.connections.redis.opener import RedisOpener
 from coordination.connections.redis.store import RedisStore
 from coordination.connections.zookeeper.security import node_acl
 from coordination.connections.zookeeper.store import ZooKeeperStore
@@ -27,6 +26,11 @@ SCHEMES = {
     "zookeeper": ("", "", "zk://"),
 }
 PUNCTUATION = (*"@:/?#[]%&=,; '\"\n\0", "%40", "1", "℀", "\udc80")
+TLS_OPTIONS = (
+    *("ssl_ca_certs", "ssl_ca_data", "ssl_ca_path", "ssl_cert_reqs", "ssl_certfile"),
+    *("ssl_check_hostname", "ssl_ciphers", "ssl_exclude_verify_flags"),
+    *("ssl_include_verify_flags", "ssl_keyfile", "ssl_min_version", "ssl_password"),
+)
 PARAMETERS = (
     *(*TLS_OPTIONS, "db", "ssl", "max_connections", "socket_timeout", "host", "port", "path"),
     *("sentinel_ssl", "sentinel_db", "client_name", "cacertfile", "keyfile", "verify", "heartbeat"),
@@ -112,8 +116,8 @@ def test_password_in_the_options_reaches_the_client_unchanged(password):
 
     primary = redis_address.parse_sentinel_url(location("redis+sentinel://a,b/orders/1")).location
 
-    assert parse_options(location("rediss://host/1")).password == password
-    assert parse_options(primary).password == password
+    assert RedisOpener.of_url(location("rediss://host/1")).arguments["password"] == password
+    assert RedisOpener.of_url(primary).arguments["password"] == password
     assert address_of(location("amqps://host")).password == password
 
 
@@ -134,11 +138,9 @@ def test_unusual_location(backend, location, message):
     assert SECRET not in text
 
 
-async def test_redis_host_that_cannot_be_encoded_is_unavailable():
+def test_redis_host_that_cannot_be_encoded_is_unavailable():
     with pytest.raises(StoreUnavailable, match="idna"):
         RedisStore("main", "redis://a..b/1").call("PING")
-    with pytest.raises(StoreUnavailable, match="idna"):
-        await AsyncRedisConnection("main", "redis://a..b/1").call("PING", deadline_ms=30_000)
 
 
 def test_login_in_a_zookeeper_location_is_an_error(settings):

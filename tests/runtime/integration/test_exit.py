@@ -11,13 +11,12 @@ PROGRAM = """
 from gevent import monkey
 monkey.patch_all()
 
-import os, sys
-from coordination.connections.redis.connection import RedisConnection
-from coordination.connections.redis.options import parse_options
+import os, sys, time
+from coordination.connections.redis.opener import RedisOpener
 
-options = parse_options(sys.argv[1])
+opener = RedisOpener.of_url(sys.argv[1])
 sys.kept = list(sys.modules.values())
-os.kept = RedisConnection(options, options.address, timeout_s=30)
+os.kept = opener.open(None, timeout_s=30, until=time.monotonic() + 30)
 """
 
 

@@ -1,6 +1,5 @@
 """Redis stores and caches work over TLS with a client certificate and the manual's ACL rule."""
 
-import asyncio
 import re
 import socket
 import subprocess
@@ -10,6 +9,7 @@ from urllib.parse import urlencode
 
 import celery
 import pytest
+import redis
 
 from config.servers import binaries
 from config.servers.ports import free_port
@@ -19,7 +19,7 @@ from coordination.caches.backends.write_migrate import WriteMigrateCache
 from coordination.caches.backends.write_notify import WriteNotifyCache
 from coordination.connections.redis.sentinel import client as sentinel_client
 from coordination.doctor import redis as redis_probe
-from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+from coordination.exceptions import InvalidArgument, StoreUnavailable
 from coordination.membership import Membership
 from tests.support.connections.certificates import KEY_PASSWORD, MISTAKES, certificates
 from tests.support.connections.deployed_project import connect
@@ -130,18 +130,6 @@ def ping():
     return registry.redis_store("redis").call("PING")
 
 
-def async_ping():
-    async def run():
-        connection = registry.aconnection("redis")
-        try:
-            return await connection.call("PING")
-        finally:
-            await connection.aclose()
-
-    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
-        return runner.run(run())
-
-
 def subscribe():
     store = registry.redis_store("redis")
     with closing(store.subscribe("concord:test")) as subscription:
@@ -149,7 +137,7 @@ def subscribe():
         return subscription.message(30)
 
 
-CLIENTS = [ping, async_ping, subscribe]
+CLIENTS = [ping, subscribe]
 
 
 @pytest.mark.django_db(transaction=True)
@@ -235,32 +223,7 @@ def test_mistake_is_named_without_the_password(use, sentinel_port, options, mess
             assert "hunter" not in str(caught.value)
 
 
-@pytest.mark.parametrize("ending", ["close", "timeout"])
-def test_async_socket_closes_without_a_reply_from_the_server(use, server, ending):
-    use()
-
-    async def run():
-        connection = registry.aconnection("redis")
-        await connection.call("PING")
-        opened = connection._connection._writer.get_extra_info("socket")
-        server.freeze()
-        if ending == "close":
-            await connection.aclose()
-        else:
-            with pytest.raises((OutcomeUnknown, StoreUnavailable)):
-                await connection.call("PING", deadline_ms=50)
-        return opened
-
-    try:
-        with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
-            opened = runner.run(run())
-    finally:
-        server.thaw()
-
-    assert opened.fileno() == -1
-
-
-def test_async_call_without_a_certificate_or_login_is_known_not_to_be_applied(use, settings):
+def test_call_without_a_certificate_or_login_is_known_not_to_be_applied(use, settings):
     url = use(mistake="no client certificate").replace(f"orders:{PASSWORD}@", "")
     settings.COORDINATION = {
         "STORES": {
@@ -273,23 +236,30 @@ def test_async_call_without_a_certificate_or_login_is_known_not_to_be_applied(us
     }
 
     with pytest.raises(StoreUnavailable, match="client certificate"):
-        async_ping()
+        ping()
 
 
-@pytest.mark.parametrize("client", [ping, async_ping])
-def test_tls_options_apply_whatever_the_version_of_redis_py(use, certificates, client):
+def test_tls_options_apply(use, certificates):
     for options in (
         {"host": "localhost", "ssl_check_hostname": "false"},
         {"host": "localhost", "ssl_cert_reqs": "none", "ssl_ca_certs": ""},
         {"ssl_ca_certs": "", "ssl_ca_data": certificates.ca.read_text()},
-        {"ssl_min_version": 772, "ssl_exclude_verify_flags": "[VERIFY_X509_STRICT]"},
     ):
         use(**options)
-        assert client() == b"PONG"
+        assert ping() == b"PONG"
+
+
+def test_newer_tls_options_apply_or_are_refused_by_name(use):
+    use(ssl_min_version=772, ssl_exclude_verify_flags="[VERIFY_X509_STRICT]")
+    if redis.VERSION < (7,):
+        with pytest.raises(InvalidArgument, match=r"'ssl_\w+'.* install a redis-py that has it"):
+            ping()
+        return
+    assert ping() == b"PONG"
 
     use(ssl_include_verify_flags="VERIFY_CRL_CHECK_LEAF")
     with pytest.raises(StoreUnavailable, match="CRL"):
-        client()
+        ping()
 
 
 @pytest.mark.sample(1)

@@ -7,6 +7,7 @@ import signal
 import sys
 from types import FrameType
 
+from coordination.connections.redis.opener import RedisOpener
 from coordination.connections.redis.pool import RedisPool
 from coordination.runtime import clock
 
@@ -25,7 +26,8 @@ def interrupt(_number: int, frame: FrameType | None) -> None:
 
 def main(port: str) -> None:
     # The database and the protocol are the numbers in the handshake.
-    pool = RedisPool(f"redis://127.0.0.1:{port}/2", connect_ms=20_000, protocol=3)
+    opener = RedisOpener.of_url(url := f"redis://127.0.0.1:{port}/2")
+    pool = RedisPool(url, lambda: opener, connect_ms=20_000, protocol=3)
     interrupted = 0
     signal.signal(signal.SIGALRM, interrupt)
     signal.setitimer(signal.ITIMER_REAL, SIGNAL_EVERY_S, SIGNAL_EVERY_S)

@@ -44,10 +44,9 @@ def location(own_redis: OwnRedis, replica: OwnRedis, tmp_path: Path) -> Iterator
     settings.write_text(SENTINEL_CONFIG.format(port=port, primary=own_redis.port))
     command = [str(binaries.redis()), str(settings), "--sentinel"]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
-        with redis.Redis(port=port, decode_responses=True) as client:
-            until(
-                lambda: client.sentinel_master("orders")["num-slaves"] == 1,
-                retry_on=redis.RedisError,
-            )
-        yield f"redis+sentinel://127.0.0.1:{dead},127.0.0.1:{port}/orders/0"
-        process.kill()
+        try:
+            with redis.Redis(port=port) as client:
+                until(lambda: client.sentinel_slaves("orders"), retry_on=redis.RedisError)
+            yield f"redis+sentinel://127.0.0.1:{dead},127.0.0.1:{port}/orders/0"
+        finally:
+            process.kill()

@@ -1,13 +1,19 @@
-"""Asks Redis Sentinel for the current primary, and subscribes to its failover events."""
+"""Asks Redis Sentinel for the current primary, and subscribes to its failover events.
 
+redis-py's `discover_master()` has no deadline, needs a wider permission, and names a new primary
+about a second later, in which the former one discards the writes that it accepts.
+"""
+
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 
-from coordination.connections.redis.address import SentinelLocation
+from coordination.connections.redis.address import Address
 from coordination.connections.redis.connection import (
     RedisConnectionLost,
     RedisSubscription,
 )
 from coordination.connections.redis.errors import RedisReplyError
+from coordination.connections.redis.opener import RedisOpener
 from coordination.connections.redis.pool import RedisPool
 from coordination.runtime import clock
 
@@ -22,19 +28,16 @@ sends the second only after it has reconfigured every replica.
 class Sentinels:
     """A client for the Redis Sentinel servers that monitor one primary and its replicas."""
 
-    def __init__(self, sentinel: SentinelLocation) -> None:
-        self._service = sentinel.service
-        self._pools = [
-            RedisPool(each, connect_ms=int(SENTINEL_TIMEOUT_S * 1000))
-            for each in sentinel.sentinels
-        ]
+    def __init__(self, service: str, openers: Sequence[RedisOpener]) -> None:
+        self._service = service
+        self._pools = list(map(_pool_of, openers))
 
     @property
     def current(self) -> str:
         """The address of the Sentinel that responded last."""
         return self._pools[0].address
 
-    def primary(self, until: float) -> tuple[str, int]:
+    def primary(self, until: float) -> Address:
         """Return the primary's host and port, or raise RedisConnectionLost."""
         reasons = []
         for pool in tuple(self._pools):
@@ -77,3 +80,7 @@ class Sentinels:
             raise
         pool.release(connection)
         return reply
+
+
+def _pool_of(opener: RedisOpener) -> RedisPool:
+    return RedisPool(opener.location, lambda: opener, connect_ms=int(SENTINEL_TIMEOUT_S * 1000))

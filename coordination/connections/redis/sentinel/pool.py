@@ -1,52 +1,41 @@
-"""The connection pool for a Redis that is managed by Sentinel.
+"""The connection pool for the server that a store names, which Sentinel may manage.
 
 This follows "Guidelines for Redis clients with support for Redis Sentinel" on redis.io.
 """
 
-from collections.abc import Mapping
-from typing import Any
+from functools import cached_property
 
-from coordination.connections.redis.address import (
-    SentinelLocation,
-    address_of,
-    moved_to,
-    parse_sentinel_url,
-)
+from coordination.connections.redis.address import Address, moved_to
 from coordination.connections.redis.connection import RedisConnection, RedisConnectionLost
 from coordination.connections.redis.errors import RedisReplyError
+from coordination.connections.redis.opener import RedisOpener
 from coordination.connections.redis.pool import RedisPool
 from coordination.connections.redis.sentinel.client import Sentinels
 from coordination.connections.redis.sentinel.watcher import PrimaryWatcher
 
 
-class SentinelPool(RedisPool):
-    """A connection pool that asks Sentinel for the primary, and leaves it when it is replaced."""
+class PrimaryPool(RedisPool):
+    """Asks the opener's Sentinels for the primary, if it has any, and leaves a replaced one."""
 
-    def __init__(
-        self,
-        location: str,
-        sentinel: SentinelLocation,
-        *,
-        connect_ms: int,
-        protocol: int,
-        objects: Mapping[str, Any] | None,
-    ) -> None:
-        super().__init__(
-            sentinel.location, connect_ms=connect_ms, protocol=protocol, objects=objects
-        )
-        self.address = address_of(location)
-        self._sentinels = Sentinels(sentinel)
-        self.watcher = PrimaryWatcher(self._sentinels)
+    @cached_property
+    def _watcher(self) -> PrimaryWatcher:
+        return PrimaryWatcher(self._sentinels)
 
-    def _resolve_address(self, until: float) -> tuple[str, int]:
-        host, port = self._sentinels.primary(until)
-        self.location = moved_to(self.location, host, port)
-        return host, port
+    @cached_property
+    def _sentinels(self) -> Sentinels:
+        opener = self._opener()
+        return Sentinels(opener.service, opener.sentinels)
 
-    def _open(self, until: float) -> RedisConnection:
-        connection = super()._open(until)
+    def _open_with(
+        self, opener: RedisOpener, server: Address | None, until: float
+    ) -> RedisConnection:
+        if not opener.sentinels:
+            return super()._open_with(opener, server, until)
+        primary = self._sentinels.primary(until)
+        self.location = moved_to(self.location, *primary)
+        connection = super()._open_with(opener, primary, until)
         try:
-            self.watcher.add(connection, *connection.address)
+            self._watcher.add(connection, *primary)
             if connection.call("ROLE", until=until)[0] != b"master":
                 # The Sentinels have not noticed the failover yet.
                 raise RedisConnectionLost(
@@ -58,15 +47,3 @@ class SentinelPool(RedisPool):
             connection.close()
             raise
         return connection
-
-
-def make_pool(
-    location: str, *, connect_ms: int, protocol: int = 2, objects: Mapping[str, Any] | None = None
-) -> RedisPool:
-    """Return the right kind of pool for a URL. Raises ValueError if the URL is invalid."""
-    sentinel = parse_sentinel_url(location)
-    if sentinel is None:
-        return RedisPool(location, connect_ms=connect_ms, protocol=protocol, objects=objects)
-    return SentinelPool(
-        location, sentinel, connect_ms=connect_ms, protocol=protocol, objects=objects
-    )

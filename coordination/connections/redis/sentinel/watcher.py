@@ -8,10 +8,14 @@ Calls pay nothing for this: a connection that was cut looks as if the server had
 import math
 import threading
 import weakref
-from typing import Protocol
 
 from coordination import runtime
-from coordination.connections.redis.connection import RedisConnectionLost, RedisSubscription
+from coordination.connections.redis.address import Address
+from coordination.connections.redis.connection import (
+    RedisConnection,
+    RedisConnectionLost,
+    RedisSubscription,
+)
 from coordination.connections.redis.sentinel.client import Sentinels
 from coordination.runtime import clock
 
@@ -25,15 +29,6 @@ FORMER_S = 2.0
 
 They were being opened during the switch, or were sent there by a Sentinel that lags.
 """
-
-Address = tuple[str, int]
-
-
-class Cuttable(Protocol):
-    """A connection that another thread can cut."""
-
-    def shutdown(self) -> None:
-        """End the connection. A call that waits for a reply on it fails at once."""
 
 
 class PrimaryWatcher:
@@ -52,14 +47,14 @@ class PrimaryWatcher:
     def _reset(self) -> None:
         self._unsubscribe()  # safe after a fork: the child sends nothing
         # A child must not cut the connections that it shares with its parent.
-        self._connections: weakref.WeakKeyDictionary[Cuttable, Address] = (
+        self._connections: weakref.WeakKeyDictionary[RedisConnection, Address] = (
             weakref.WeakKeyDictionary()
         )
         self._primary: Address | None = None
         self._former: Address | None = None
         self._switched_at = 0.0
 
-    def add(self, connection: Cuttable, host: str, port: int) -> None:
+    def add(self, connection: RedisConnection, host: str, port: int) -> None:
         """Watch a new connection to the server that Sentinel has just named as the primary."""
         runtime.check_fork()
         address = host.lower(), port

@@ -8,7 +8,6 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from types import TracebackType
 
 import pytest
 import redis
@@ -22,6 +21,7 @@ from coordination.counters.stores.backends import counter_store, window_store
 from coordination.locks.stores.backends import lock_store
 from coordination.queues.stores.backends import queue_store
 from tests.support.deadlines import GENEROUS_S, short_deadline
+from tests.support.tcp_proxy import LOOPBACK, READ_BYTES, TcpProxy, ignore
 from tests.support.waiting import until
 
 
@@ -142,38 +142,23 @@ def tls_url(tmp_path: Path) -> Iterator[str]:
         server.kill()
 
 
-class CuttingProxy:
+class CuttingProxy(TcpProxy):
     """Forwards one connection. After `cut_after` requests it drops a reply and disconnects."""
 
     def __init__(self, port: int, *, cut_after: int) -> None:
-        self._target = ("127.0.0.1", port)
         self._cut_after = cut_after
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.url = f"redis://127.0.0.1:{self._listener.getsockname()[1]}/0"
-        self._thread = threading.Thread(target=self._serve, daemon=True)
+        self._to_forward = threading.Semaphore(1)
+        super().__init__(port)
+        self.url = f"redis://{LOOPBACK}:{self.port}/0"
 
-    def __enter__(self) -> CuttingProxy:
-        self._thread.start()
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self._listener.close()
-        self._thread.join(timeout=20)
-
-    def _serve(self) -> None:
-        try:
-            client, _ = self._listener.accept()
-        except OSError:
+    def serve(self, client):
+        if not self._to_forward.acquire(blocking=False):
+            ignore(client)
             return
-        with client, socket.create_connection(self._target) as server:
+        with self.connect(client) as server:
             for _ in range(self._cut_after):
-                server.sendall(client.recv(65_536))
-                client.sendall(server.recv(65_536))
-            server.sendall(client.recv(65_536))
+                server.sendall(client.recv(READ_BYTES))
+                client.sendall(server.recv(READ_BYTES))
+            server.sendall(client.recv(READ_BYTES))
             # The reply proves that the server ran the command. The client never sees it.
-            assert server.recv(65_536)
+            assert server.recv(READ_BYTES)

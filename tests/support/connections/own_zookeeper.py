@@ -8,9 +8,9 @@ import socket
 import struct
 import subprocess
 import threading
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
-from types import TracebackType
 
 import pytest
 from kazoo.client import KazooClient
@@ -18,6 +18,7 @@ from kazoo.protocol.serialization import CloseInstance, Connect
 
 from config.servers import binaries
 from config.servers.ports import free_port
+from tests.support.tcp_proxy import LOOPBACK, TcpProxy, ignore, shut
 from tests.support.waiting import until
 
 _COMMIT = 14
@@ -151,103 +152,46 @@ def own_zookeeper(
         server.kill()
 
 
-class LosingProxy:
+class LosingProxy(TcpProxy):
     """Forwards connections to a server, and on request drops the reply to the next Multi."""
 
     def __init__(self, port: int) -> None:
-        self._target = ("127.0.0.1", port)
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.hosts = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self._losing = threading.Event()
-        self._ignoring = threading.Event()
-        self._ignored: list[socket.socket] = []
+        self._to_ignore = threading.Semaphore(0)
         self.lost = threading.Event()
         """Set once the server has applied the Multi and the connection was closed."""
-        self._pairs: list[tuple[socket.socket, socket.socket]] = []
-        self._threads = [threading.Thread(target=self._accept, daemon=True)]
-
-    def __enter__(self) -> LosingProxy:
-        self._threads[0].start()
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        with contextlib.suppress(OSError):
-            self._listener.shutdown(socket.SHUT_RDWR)
-        self._listener.close()
-        self.cut()
-        for thread in self._threads:
-            thread.join(20)
-        for each in self._ignored:
-            each.close()
+        self._commits: dict[socket.socket, set[int]] = defaultdict(set)
+        """The xids of each client's Multi requests."""
+        super().__init__(port)
+        self.hosts = f"{LOOPBACK}:{self.port}"
 
     def ignore_next_connection(self) -> None:
         """Accept the next connection and never reply on it, as a starting server can."""
-        self._ignoring.set()
+        self._to_ignore.release()
 
     def lose_next(self) -> None:
         """Drop the reply to the next Multi, and close its connection."""
         self.lost.clear()
         self._losing.set()
 
-    def cut(self) -> None:
-        """Close all connections. New ones are still accepted."""
-        for pair in self._pairs:
-            for end in pair:
-                with contextlib.suppress(OSError):
-                    end.shutdown(socket.SHUT_RDWR)
+    def serve(self, client):
+        if self._to_ignore.acquire(blocking=False):
+            ignore(client)
+        else:
+            super().serve(client)
 
-    def _accept(self) -> None:
-        while True:
-            try:
-                client, _ = self._listener.accept()
-                if self._ignoring.is_set():
-                    self._ignoring.clear()
-                    self._ignored.append(client)
-                    continue
-                server = socket.create_connection(self._target)
-            except OSError:
+    def forward(self, source, target, *, is_reply):
+        target.sendall(_frame(source))  # the handshake, which has no xid
+        while frame := _frame(source):
+            xid, kind = struct.unpack_from("!ii", frame, 4)
+            if not is_reply and kind == _COMMIT:
+                self._commits[source].add(xid)
+            if is_reply and xid in self._commits[target] and self._losing.is_set():
+                self._losing.clear()
+                shut(target)
+                self.lost.set()
                 return
-            self._pairs.append((client, server))
-            commits: set[int] = set()
-            for work in (self._forward_requests, self._forward_replies):
-                thread = threading.Thread(target=work, args=(client, server, commits), daemon=True)
-                self._threads.append(thread)
-                thread.start()
-
-    def _forward_requests(
-        self, client: socket.socket, server: socket.socket, commits: set[int]
-    ) -> None:
-        with client, contextlib.suppress(OSError):
-            first = True
-            while frame := _frame(client):
-                if not first:
-                    xid, kind = struct.unpack_from("!ii", frame, 4)
-                    if kind == _COMMIT:
-                        commits.add(xid)
-                first = False
-                server.sendall(frame)
-            server.shutdown(socket.SHUT_RDWR)
-
-    def _forward_replies(
-        self, client: socket.socket, server: socket.socket, commits: set[int]
-    ) -> None:
-        with server, contextlib.suppress(OSError):
-            first = True
-            while frame := _frame(server):
-                lose = not first and struct.unpack_from("!i", frame, 4)[0] in commits
-                if lose and self._losing.is_set():
-                    self._losing.clear()
-                    client.shutdown(socket.SHUT_RDWR)
-                    self.lost.set()
-                    return
-                first = False
-                client.sendall(frame)
-            client.shutdown(socket.SHUT_RDWR)
+            target.sendall(frame)
 
 
 def _frame(source: socket.socket) -> bytes:

@@ -11,10 +11,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from textwrap import shorten
 
-from tests.support.connections.postgresql_proxy import PostgresProxy
 from tests.support.interruptions.sessions import messages
+from tests.support.tcp_proxy import READ_BYTES, TcpProxy
 
-READ_BYTES = 65_536
 SQL_WIDTH = 300
 _ALL_KINDS = range(256)
 _ADD_TRIGGERS = """
@@ -95,34 +94,31 @@ class _Session:
             self.unanswered.popleft()
 
 
-class RecordingProxy(PostgresProxy):
+class RecordingProxy(TcpProxy):
     """Forwards unencrypted connections, and appends their round trips to `trips`."""
 
     def __init__(self, port):
-        super().__init__(port)
         self.trips = []
         self.before_request = lambda: None
         """Called while a request is held back from the server."""
         self._sessions = {}
+        super().__init__(port)
 
     def is_idle(self):
         """Return whether all requests are recorded and answered, also those sent without a wait."""
         sessions = self._sessions.copy().items()
         return not any(_has_unread(client) or session.unanswered for client, session in sessions)
 
-    def _pump(self, here, there, *, reply):
-        client = there if reply else here
+    def forward(self, source, target, *, is_reply):
+        client = target if is_reply else source
         session = self._sessions.setdefault(client, _Session())
-        with suppress(OSError):
-            there.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if reply:
-                self._forward_replies(here, there, session)
+        try:
+            if is_reply:
+                self._forward_replies(source, target, session)
             else:
-                self._forward_requests(here, there, session)
-        self._sessions.pop(client, None)
-        for end in (here, there):
-            with suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
+                self._forward_requests(source, target, session)
+        finally:
+            self._sessions.pop(client, None)
 
     def _forward_requests(self, client, server, session):
         startup = client.recv(READ_BYTES)

@@ -7,6 +7,8 @@ import threading
 from contextlib import suppress
 from functools import partial
 
+from tests.support.tcp_proxy import LOOPBACK, Listener, shut
+
 #: How long a fault waits for the reply. Some requests have none.
 REPLY_S = 0.1
 
@@ -87,7 +89,7 @@ class Network:
             if link.is_lost and link.protocol.has_heartbeats:
                 link.close()
             elif link.is_lost:
-                _shut(link.client)
+                shut(link.client)
             else:
                 link.delivered.wait(2 * REPLY_S)
 
@@ -110,38 +112,33 @@ class Proxy:
     def __init__(self, network, server_port, protocol):
         self.network = network
         self.protocol = protocol
-        self._server_address = ("127.0.0.1", server_port)
+        self._server_address = (LOOPBACK, server_port)
         # A bound socket keeps other processes from getting the port while the server is down.
         self._reservation = socket.socket()
         self._reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        self._reservation.bind(("127.0.0.1", 0))
+        self._reservation.bind((LOOPBACK, 0))
         self.port = self._reservation.getsockname()[1]
         self._listener = None
         self.listen()
 
     def listen(self):
         if self._listener is None:
-            self._listener = socket.create_server(("127.0.0.1", self.port))
-            self._acceptor = threading.Thread(target=self._accept, daemon=True)
-            self._acceptor.start()
+            self._listener = Listener(self._admit, self._serve, port=self.port)
 
     def refuse_connections(self):
-        _shut(self._listener)  # only this wakes a thread in accept()
-        self._acceptor.join()
-        self._listener.close()
+        self._listener.stop()
         self._listener = None
 
     def close(self):
         self.refuse_connections()
         self._reservation.close()
 
-    def _accept(self):
-        with suppress(OSError):
-            while True:
-                client, _ = self._listener.accept()
-                link = Link(self, client, socket.create_connection(self._server_address))
-                self.network.links.add(link)
-                threading.Thread(target=link.serve, daemon=True).start()
+    def _admit(self, client):
+        self.network.links.add(Link(self, client, socket.create_connection(self._server_address)))
+
+    def _serve(self, client):
+        (link,) = (link for link in self.network.links.copy() if link.client is client)
+        link.serve()
 
 
 class Link:
@@ -244,8 +241,7 @@ class Link:
 
     def close(self):
         self._closed.set()
-        _shut(self.client)
-        _shut(self.server)
+        shut(self.client, self.server)
 
 
 def _readable(*sockets, timeout_s=None):
@@ -260,8 +256,3 @@ def _receive(source):
     if data := source.recv(1 << 20):
         return data
     raise ConnectionResetError
-
-
-def _shut(each):
-    with suppress(OSError):
-        each.shutdown(socket.SHUT_RDWR)

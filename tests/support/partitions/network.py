@@ -1,21 +1,35 @@
 """A network of TCP proxies between named nodes, any of which a test can cut off without root."""
 
-import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from typing import NamedTuple, Self
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from typing import Self
 
-LOOPBACK = "127.0.0.1"
+from tests.support.tcp_proxy import READ_BYTES, TcpProxy
+
 Rewrite = Callable[[bytes], bytes]
 
 
-class Link(NamedTuple):
-    """The two nodes of a link, the port that it leads to, and a change to the data it passes."""
+class Link(TcpProxy):
+    """A proxy between two nodes, which may change the data that it passes."""
 
-    nodes: set[str]
-    port: int
-    rewrite: Rewrite
+    def __init__(self, port: int, wait_until_connected: Callable[[], bool], rewrite: Rewrite):
+        self._wait_until_connected = wait_until_connected
+        self._rewrite = rewrite
+        super().__init__(port)
+
+    def serve(self, client):
+        was_cut = self._wait_until_connected()
+        if not was_cut:
+            super().serve(client)
+
+    def forward(self, source, target, *, is_reply):
+        with suppress(OSError):
+            while data := source.recv(READ_BYTES):
+                self._wait_until_connected()
+                target.sendall(self._rewrite(data))
+        self._wait_until_connected()
 
 
 class Network:
@@ -29,28 +43,27 @@ class Network:
     def __init__(self) -> None:
         self._changed = threading.Condition()
         self._isolated: set[str] = set()
-        self._sockets: set[socket.socket] = set()
+        self._links: list[Link] = []
         self._closed = False
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        with self._changed:
+        with ExitStack() as closing, self._changed:
+            for link in self._links:
+                closing.push(link)
+                link.cut()  # before the data that is held back can pass
             self._closed = True
             self._changed.notify_all()
-            _shut_down(*self._sockets)
-            assert self._changed.wait_for(lambda: not self._sockets, timeout=30)
 
     def link(
         self, source: str, target: str, port: int, *, rewrite: Rewrite = lambda data: data
     ) -> int:
         """Return a new port through which `source` reaches `target`'s `port`."""
-        listener = socket.create_server((LOOPBACK, 0), backlog=512)
-        with self._changed:
-            self._sockets.add(listener)
-        _start(self._accept, listener, Link({source, target}, port, rewrite))
-        return listener.getsockname()[1]
+        link = Link(port, partial(self._wait_until_connected, {source, target}), rewrite)
+        self._links.append(link)
+        return link.port
 
     @contextmanager
     def isolated(self, node: str) -> Iterator[None]:
@@ -70,53 +83,3 @@ class Network:
             was_cut = bool(nodes & self._isolated)
             self._changed.wait_for(lambda: self._closed or not nodes & self._isolated)
         return was_cut
-
-    @contextmanager
-    def _owning(self, owned: socket.socket) -> Iterator[socket.socket]:
-        """Close the socket after the block, and interrupt the block if the network closes."""
-        with self._changed:
-            self._sockets.add(owned)
-            if self._closed:
-                _shut_down(owned)
-        try:
-            yield owned
-        finally:
-            with self._changed:
-                owned.close()
-                self._sockets.remove(owned)
-                self._changed.notify_all()
-
-    def _accept(self, listener: socket.socket, link: Link) -> None:
-        with self._owning(listener), suppress(OSError):
-            while True:
-                _start(self._serve, listener.accept()[0], link)
-
-    def _serve(self, client: socket.socket, link: Link) -> None:
-        with self._owning(client), suppress(OSError):
-            if self._wait_until_connected(link.nodes):
-                return
-            with self._owning(socket.create_connection((LOOPBACK, link.port))) as server:
-                replies = _start(self._forward, server, client, link)
-                self._forward(client, server, link)
-                replies.join()
-
-    def _forward(self, source: socket.socket, target: socket.socket, link: Link) -> None:
-        with suppress(OSError):
-            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := source.recv(65_536):
-                self._wait_until_connected(link.nodes)
-                target.sendall(link.rewrite(data))
-        self._wait_until_connected(link.nodes)
-        _shut_down(source, target)
-
-
-def _start(work, *arguments) -> threading.Thread:
-    thread = threading.Thread(target=work, args=arguments, daemon=True)
-    thread.start()
-    return thread
-
-
-def _shut_down(*sockets: socket.socket) -> None:
-    for each in sockets:
-        with suppress(OSError):
-            each.shutdown(socket.SHUT_RDWR)

@@ -16,7 +16,8 @@ from config.servers.ports import listens
 from config.servers.processes import Program
 from config.servers.rabbitmq import RabbitMQ
 from config.servers.run_folder import RunFolder
-from tests.support.partitions.network import LOOPBACK, Network
+from tests.support.partitions.network import Network
+from tests.support.tcp_proxy import LOOPBACK
 from tests.support.waiting import until
 
 NUMBERS = (1, 2, 3)

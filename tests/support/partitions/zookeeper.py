@@ -10,7 +10,8 @@ import psutil
 
 from config.servers.ports import free_port
 from tests.support.connections.own_zookeeper import OwnZooKeeper
-from tests.support.partitions.network import LOOPBACK, Network
+from tests.support.partitions.network import Network
+from tests.support.tcp_proxy import LOOPBACK
 from tests.support.waiting import until
 
 NUMBERS = (1, 2, 3)

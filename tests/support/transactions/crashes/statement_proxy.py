@@ -6,6 +6,8 @@ import threading
 from contextlib import suppress
 from dataclasses import dataclass
 
+from tests.support.tcp_proxy import READ_BYTES, TcpProxy, shut
+
 ERROR_TEXT = "could not serialize access (injected)"
 FAILING_SQL = f"DO $$ BEGIN RAISE '{ERROR_TEXT}' USING ERRCODE = '40001'; END $$".encode()
 CANNOT_FAIL = (b"BEGIN", b"ROLLBACK")
@@ -39,45 +41,35 @@ def message(kind, body):
     return kind + struct.pack("!I", len(body) + 4) + body
 
 
-class StatementProxy:
+class StatementProxy(TcpProxy):
     """Forwards unencrypted connections to a server on the loopback; set `fault` to arm it."""
 
     def __init__(self, port):
-        self._target = ("127.0.0.1", port)
-        self._listener = socket.create_server(("127.0.0.1", 0))
         self._lock = threading.Lock()
-        self.port = self._listener.getsockname()[1]
         self.fault = None
-        threading.Thread(target=self._accept, daemon=True).start()
+        super().__init__(port)
 
-    def _accept(self):
-        while True:
-            client, _ = self._listener.accept()
-            threading.Thread(target=self._serve, args=(client,), daemon=True).start()
-
-    def _serve(self, client):
-        with suppress(OSError, struct.error), client, client.makefile("rb") as requests:
+    def serve(self, client):
+        with suppress(struct.error), client.makefile("rb") as requests:
             length = requests.read(4)
             startup = requests.read(struct.unpack("!I", length)[0] - 4)
             fields = startup[4:].split(b"\0")
             database = fields[fields.index(b"database") + 1].decode()
             if self._is_down(database):
                 return
-            with socket.create_connection(self._target) as server:
-                for each in (client, server):
-                    each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with self.connect(client) as server:
                 server.sendall(length + startup)
                 broken = threading.Event()
                 replies = threading.Thread(target=_reply, args=(server, client, broken))
                 replies.start()
                 try:
-                    self._forward(requests, server, database, broken)
+                    self._forward_requests(requests, server, database, broken)
                 finally:
                     # The server runs what it has received before it sees the end of the stream.
                     server.shutdown(socket.SHUT_WR)
                     replies.join()
 
-    def _forward(self, requests, server, database, broken):
+    def _forward_requests(self, requests, server, database, broken):
         trip, sql = b"", b""
         while len(header := requests.read(5)) == 5:
             kind, body = header[:1], requests.read(struct.unpack("!I", header[1:])[0] - 4)
@@ -123,8 +115,7 @@ class StatementProxy:
 
 def _reply(server, client, broken):
     with suppress(OSError):
-        while data := server.recv(65_536):
+        while data := server.recv(READ_BYTES):
             if not broken.is_set():
                 client.sendall(data)
-    with suppress(OSError):
-        client.shutdown(socket.SHUT_RDWR)
+    shut(client)

@@ -6,7 +6,6 @@ from typing import Any
 
 import psycopg
 
-from coordination.connections.django_db.connecting import cancel_within
 from coordination.connections.django_db.durability import StandbyWarning
 from coordination.connections.django_db.errors import DatabaseOutcomeUnknown
 from coordination.runtime import clock
@@ -24,7 +23,7 @@ class CancelRequest:
         raw.add_notice_handler(self._warning)
         weakref.finalize(self, raw.remove_notice_handler, self._warning)
         with suppress(psycopg.Error):
-            cancel_within(raw, CANCEL_S)
+            raw.cancel_safe(timeout=CANCEL_S)
         self._sent_at = clock.monotonic()
 
     @property

@@ -6,7 +6,6 @@ the statements that set the session up. Django's pool has a fixed timeout, and n
 
 import select
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
 from contextvars import ContextVar
 from functools import partial
 from types import MethodType
@@ -19,10 +18,8 @@ from psycopg.conninfo import make_conninfo
 from psycopg.pq import PollingStatus
 
 from coordination.connections import psycopg_patches, tls
-from coordination.connections.database_errors import is_refusal
 from coordination.connections.django_db import patches
 from coordination.connections.django_db.errors import discard
-from coordination.connections.django_db.held_session import seems_pooled
 from coordination.connections.django_db.lifecycle import is_pooled
 from coordination.connections.django_db.polling import (
     NO_TIME_LEFT,
@@ -35,8 +32,6 @@ from coordination.runtime import clock, deadlines
 ADDRESS_KEYS = ("host", "hostaddr", "port")
 _TLS_FILE_KEYS = ("sslrootcert", "sslcert", "sslkey")
 _NOT_FILES = (None, "", "system")
-# Does nothing behind a pooler, whose process ids are not those of the server.
-_CANCEL = "SELECT pg_cancel_backend(%s) WHERE pg_backend_pid() = %s"
 
 Host = tuple[str, ...]
 """The `(host, hostaddr, port)` of one server. The database's HOST setting may list several."""
@@ -94,27 +89,6 @@ def _check_pooled(check: Callable[[Any], None], raw: psycopg.Connection[Any]) ->
         check(driver.limit(raw))
     finally:
         driver.lift_deadline()
-
-
-def cancel_within(raw: psycopg.Connection[Any], seconds: float) -> None:
-    """Ask the server, over a second connection, to cancel a statement. Raises psycopg.Error."""
-    if pq.__impl__ != "binary" or pq.version() >= 170_000:
-        raw.cancel_safe(timeout=seconds)
-        return
-    # The wheels with libpq 16 would cancel without a timeout.
-    params = {each.keyword.decode(): each.val.decode() for each in raw.pgconn.info if each.val}
-    params |= {key: str(getattr(raw.info, key)) for key in ADDRESS_KEYS}
-    try:
-        with closing(DeadlineDriver(clock.monotonic() + seconds).connect(**params)) as other:
-            if not seems_pooled(raw):
-                other.autocommit = True
-                other.execute(_CANCEL, (raw.pgconn.backend_pid, other.pgconn.backend_pid))
-                return
-    except psycopg.OperationalError as error:
-        if not is_refusal(error):
-            raise
-    # Only libpq's own request passes a pooler or a full server. Either has just responded.
-    raw.cancel()
 
 
 def one_line(error: Exception) -> str:

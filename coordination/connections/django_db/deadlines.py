@@ -24,7 +24,7 @@ from psycopg.waiting import Ready, Wait
 from coordination.connections import psycopg_patches
 from coordination.connections.database_errors import ErrorKind, classify, ends_session
 from coordination.connections.django_db import lazy_transaction, lost_sessions, patches
-from coordination.connections.django_db.connecting import cancel_within, connect_by
+from coordination.connections.django_db.connecting import connect_by
 from coordination.connections.django_db.connection_state import LimitLayer, Proceed
 from coordination.connections.django_db.database import (
     close_if_in_transaction,
@@ -457,7 +457,7 @@ def _with_limit(
                 elif now >= max(until, started + CANCEL_S):
                     until, deadline = math.inf, min(deadline, now + 2 * CANCEL_S)
                     with suppress(psycopg.Error):
-                        cancel_within(raw, CANCEL_S)
+                        raw.cancel_safe(timeout=CANCEL_S)
                 elif limit.on_slow is not None and now - started >= slow_after_s:
                     limit.on_slow()
                     slow_after_s += min(slow_after_s, SLOW_EVERY_S)

@@ -14,7 +14,6 @@ from django.db import connections
 
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db import database, patches, pipeline, row_waits, slow_waits
-from coordination.connections.django_db.connecting import cancel_within
 from coordination.connections.django_db.deadlines import SLOW_AFTER_S, SLOW_EVERY_S
 from coordination.connections.django_db.errors import (
     ConnectionLost,
@@ -134,7 +133,7 @@ class JoinedCall:
             assert batch.pipeline is not None
             left_ms = deadlines.cap_ms(round(deadlines.CLEANUP_S * 1000))
             with suppress(psycopg.Error):
-                cancel_within(batch.pipeline.raw, max(left_ms, 1) / 1000)  # 0 would mean no limit
+                batch.pipeline.raw.cancel_safe(timeout=max(left_ms, 1) / 1000)  # 0 means no limit
             pipeline.wait(batch)
 
         until = min(batch.deadline, clock.monotonic() + deadlines.CLEANUP_S)

@@ -66,7 +66,7 @@ CELERY_BEAT: Final = OptionalPackage("django-celery-beat", ">=2.8.1,<2.10", extr
 CHANNELS: Final = OptionalPackage("channels", ">=4.2", extra="dashboard")
 CRYPTOGRAPHY: Final = OptionalPackage("cryptography", ">=45.0.1", extra="encryption")
 DJANGO_TASKS: Final = OptionalPackage("django-tasks", ">=0.12,<0.13", extra="tasks")
-KAZOO: Final = OptionalPackage("kazoo", ">=2.10,<2.12", extra="zookeeper")
+KAZOO: Final = OptionalPackage("kazoo", ">=2.11,<2.12", extra="zookeeper")
 OPENTELEMETRY: Final = OptionalPackage("opentelemetry-api", ">=1.30", extra="opentelemetry")
 PROMETHEUS: Final = OptionalPackage("prometheus-client", ">=0.21", extra="metrics")
 PURE_SASL: Final = OptionalPackage("pure-sasl", ">=0.6.2", extra="zookeeper-sasl")

@@ -2,11 +2,7 @@
 
 from kazoo import exceptions as kazoo
 
-from coordination.connections.zookeeper import kazoo_patches
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
-
-kazoo_patches.add_missing_errors()
-SessionClosedRequireSaslError: type[Exception] = kazoo.EXCEPTIONS[-124]
 
 
 class ZooKeeperRefused(CoordinationError):

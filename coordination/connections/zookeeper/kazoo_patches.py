@@ -6,24 +6,7 @@ kazoo's original method as its first argument.
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
-
-from kazoo import exceptions
-
-_MISSING_ERRORS: Final = {
-    -12: "UnknownSessionError",
-    -120: "EphemeralOnLocalSessionError",
-    -122: "RequestTimeoutError",
-    -124: "SessionClosedRequireSaslError",
-    -127: "ThrottledOpError",
-}
-
-
-def add_missing_errors() -> None:
-    """Add the error codes that kazoo 2.10 lacks. An unknown code kills its connection thread."""
-    for code, name in _MISSING_ERRORS.items():
-        error_class = type(name, (exceptions.ZookeeperError,), {"code": code})
-        exceptions.EXCEPTIONS.setdefault(code, error_class)
+from typing import Any
 
 
 def wrap_connect(client: Any, wrapper: Callable[..., Any]) -> None:

@@ -9,13 +9,17 @@ from collections.abc import Callable
 from typing import Any
 
 from kazoo.client import KazooClient
-from kazoo.exceptions import AuthFailedError, ConnectionDropped, SASLException
+from kazoo.exceptions import (
+    AuthFailedError,
+    ConnectionDropped,
+    SASLException,
+    SessionClosedRequireSaslError,
+)
 from kazoo.protocol import serialization as wire
 from kazoo.security import ACL, OPEN_ACL_UNSAFE, make_acl, make_digest_acl_credential
 
 from coordination.connections import tls
 from coordination.connections.zookeeper import kazoo_patches
-from coordination.connections.zookeeper.errors import SessionClosedRequireSaslError
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.settings.zookeeper import SASL, ZooKeeperSecurity
 
@@ -70,7 +74,7 @@ class ZooKeeperConnector:
     """Opens each connection of one kazoo client, and records why attempts fail.
 
     kazoo only logs these reasons. Its own TLS is not used, because that trusts the system's CAs in
-    addition to the configured one, and cannot verify host names before kazoo 2.11.
+    addition to the configured one.
     """
 
     def __init__(

@@ -110,11 +110,11 @@ class Children:
         for child in self._by_name.values():
             child.should_run, child.restart_at = False, None
         # Only Linux lets this process adopt orphans, so list them while they still have parents.
-        remaining = descendants(os.getpid())
+        remaining = descendants()
         grace_s = _GRACE_S if graceful else 1.0
         self._stop_and_wait([c for c in self._by_name.values() if c.program.log is None], grace_s)
         self._stop_and_wait(list(self._by_name.values()), grace_s)
-        while remaining := descendants(os.getpid(), known=remaining):
+        while remaining := descendants(known=remaining):
             for process in remaining:
                 send(process.pid, signal.SIGKILL)
             self.poll(0.02)

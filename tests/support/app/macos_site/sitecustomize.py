@@ -47,9 +47,10 @@ for module, names in LINUX_ONLY.items():
         vars(import_module(module)).pop(name, None)
 for module in ("ctypes.util", "urllib.request"):  # Later, they would load libraries of macOS.
     import_module(module)
+# psutil has other code for macOS. Here it still needs /proc, in a spelling that is not hidden.
+import_module("psutil").PROCFS_PATH = "/./proc"
 Path.exists = hiding(Path.exists)
 Path.is_dir = hiding(Path.is_dir)
 sys.addaudithook(reject)
 os.register_at_fork(after_in_child=crash)  # This also runs before a `preexec_fn`.
-sys.modules["psutil"] = None  # It has a C extension for each system.
 sys.platform = "darwin"

@@ -77,6 +77,19 @@ def test_header_with_a_short_integer_does_not_block_the_queue(q: Queue, node: No
     odd.ack()
 
 
+def test_deeply_nested_headers_do_not_block_the_queue(q, node):
+    q.publish("before")
+    in_hand = one(q)
+    headers = {"leaf": 1}
+    for _ in range(40):
+        headers = {"nested": headers}
+    put(node, q, "1", message_id="deep", application_headers=headers)
+    deep = one(q)
+    assert (deep.body, deep.attempts) == (1, 1)
+    q.ack([deep, in_hand])  # A receipt would not outlive its connection.
+    assert q.reserve(wait=0.2) == []
+
+
 @pytest.mark.slow
 def test_poison_message_without_id_is_eventually_dead_lettered(q: Queue, node: Node) -> None:
     brief = queue(f"{q.name}:brief", using="rabbitmq", visibility=0.1, max_attempts=2)

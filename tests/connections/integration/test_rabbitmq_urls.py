@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import ssl
-import subprocess
 import threading
 from urllib.parse import urlsplit
 
@@ -14,6 +13,7 @@ from coordination.connections.rabbitmq.address import address_of
 from coordination.connections.rabbitmq.store import ConnectionRole, RabbitMQStore
 from coordination.doctor import zookeeper_rabbitmq
 from coordination.exceptions import StoreUnavailable
+from tests.support.connections.certificates import write_certificate
 
 TRUST = "cacertfile={certificate}"
 NAME = "server_name_indication=broker.test"
@@ -23,15 +23,8 @@ CELERY_FILES = "ssl_ca_certs={certificate}&ssl_certfile={certificate}&ssl_keyfil
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory):
-    """Return a self-signed certificate for the name broker.test, and its key."""
-    folder = tmp_path_factory.mktemp("tls")
-    key, certificate = folder / "key.pem", folder / "certificate.pem"
-    subprocess.run(
-        ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1",
-         "-nodes", "-subj", "/CN=broker.test", "-addext", "subjectAltName=DNS:broker.test",
-         "-keyout", key, "-out", certificate],
-        check=True, capture_output=True,
-    )  # fmt: skip
+    """Return a certificate for the name broker.test, and its key."""
+    certificate, key = write_certificate(tmp_path_factory.mktemp("tls"), "broker.test")
     return {"key": key, "certificate": certificate}
 
 

@@ -1,10 +1,8 @@
 """How Concord interprets an HTTP participant's responses, including invalid ones."""
 
 import json
-import shutil
 import socket
 import ssl
-import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -30,8 +28,8 @@ from coordination.transactions.core.types import (
     Vote,
 )
 from coordination.transactions.errors import RetryLater
+from tests.support.connections.certificates import write_certificate
 from tests.support.deadlines import within
-from tests.support.environment import missing
 from tests.support.http.example_service import called
 from tests.support.http.scripted_service import Answer, Scripted, scripted
 from tests.support.runtime.forked_child import fork, succeeded
@@ -300,20 +298,9 @@ def test_a_forked_child_uses_no_connection_of_its_parent(service: Scripted) -> N
 
 @pytest.fixture(scope="module")
 def certificate(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A self-signed certificate for 127.0.0.1, with its key in the same file."""
-    openssl = shutil.which("openssl") or missing("openssl")
-    folder = tmp_path_factory.mktemp("certificate")
-    key, signed, both = folder / "key.pem", folder / "signed.pem", folder / "both.pem"
-    subprocess.run(
-        [
-            *(openssl, "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"),
-            *("-nodes", "-keyout", str(key), "-out", str(signed), "-days", "2"),
-            *("-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1"),
-        ],
-        check=True,
-        capture_output=True,
-    )
-    both.write_bytes(key.read_bytes() + signed.read_bytes())
+    """A certificate for 127.0.0.1, with its CA and its key in the same file."""
+    both, key = write_certificate(tmp_path_factory.mktemp("certificate"), "127.0.0.1")
+    both.write_bytes(key.read_bytes() + both.read_bytes())
     return both
 
 

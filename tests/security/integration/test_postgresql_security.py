@@ -77,7 +77,8 @@ def secure(url, certificates, django_db_blocker):
 def test_private_and_pipelined_connections_present_the_client_certificate(secure):
     own, large = secure(), "x" * 500_000
 
-    assert own.rows(OWN_SUBJECT, (), deadline_ms=30_000) == [("/CN=concord",)]
+    ((subject,),) = own.rows(OWN_SUBJECT, (), deadline_ms=30_000)
+    assert subject.endswith("/CN=concord")
     assert own.rows("SELECT %s::text", (large,), deadline_ms=30_000) == [(large,)]
     assert database.run(ALIAS, Statement(OWN_SUBJECT))[0].status == "SELECT 1"
 

@@ -1,14 +1,11 @@
 """Certificates for tests: a CA with a server and a client, and a second, unrelated CA."""
 
-import ipaddress
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+import trustme
+from cryptography.hazmat.primitives import serialization
 
 CLIENT_NAME = "concord"
 KEY_PASSWORD = "key-hunter2"
@@ -55,35 +52,19 @@ MISTAKES = {
 """Maps each mistake in a client's TLS files to a pattern that its error must match."""
 
 
-def _issue(name, issuer=None):
-    """Return a certificate and its key. Without an issuer, the certificate is a CA's."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
-    signer, signing_key = (issuer[0].subject, issuer[1]) if issuer else (subject, key)
-    now = datetime.now(UTC)
-    builder = x509.CertificateBuilder(
-        signer,
-        subject,
-        key.public_key(),
-        x509.random_serial_number(),
-        now - timedelta(days=1),
-        now + timedelta(days=1),
-    )
-    names = [x509.IPAddress(ipaddress.ip_address("127.0.0.1")), x509.DNSName(name)]
-    # Python verifies strictly, which requires the key usage and the key identifiers.
-    usage = x509.KeyUsage(True, False, False, False, False, issuer is None, False, False, False)
-    for extension, critical in (
-        (x509.BasicConstraints(ca=issuer is None, path_length=None), True),
-        (usage, True),
-        (x509.SubjectAlternativeName(names), False),
-        (x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False),
-        (x509.AuthorityKeyIdentifier.from_issuer_public_key(signing_key.public_key()), False),
-    ):
-        builder = builder.add_extension(extension, critical)
-    return builder.sign(signing_key, hashes.SHA256()), key
+def write_certificate(folder, name):
+    """Return the paths of a new certificate and its key. The first is also the CA's file."""
+    ca = trustme.CA()
+    issued = ca.issue_cert(name)
+    certificate, key = folder / "cert.pem", folder / "key.pem"
+    certificate.write_bytes(issued.cert_chain_pems[0].bytes() + ca.cert_pem.bytes())
+    issued.private_key_pem.write_to_path(key)
+    return certificate, key
 
 
-def _key_pem(key, password=None):
+def _key_pem(issued, password=None):
+    """Return the key as PKCS #8. ZooKeeper cannot read trustme's format."""
+    key = serialization.load_pem_private_key(issued.private_key_pem.bytes(), password=None)
     encryption = (
         serialization.BestAvailableEncryption(password.encode())
         if password
@@ -97,22 +78,20 @@ def _key_pem(key, password=None):
 def certificates(tmp_path_factory):
     """Write new certificates and keys, and return their paths."""
     folder = tmp_path_factory.mktemp("certificates")
-    ca, other_ca = _issue("ca.test"), _issue("other-ca.test")
-    server, client = _issue("store.test", ca), _issue(CLIENT_NAME, ca)
-    other = _issue(CLIENT_NAME, other_ca)
-    issued = {
-        "ca": ca,
-        "other_ca": other_ca,
-        "server": server,
-        "client": client,
-        "other_client": other,
-    }
+    ca, other_ca = trustme.CA(), trustme.CA()
+    server = ca.issue_cert("127.0.0.1", "store.test")
+    client = ca.issue_cert(CLIENT_NAME, common_name=CLIENT_NAME)
+    other = other_ca.issue_cert(CLIENT_NAME, common_name=CLIENT_NAME)
     contents = {
-        **{name: pair[0].public_bytes(serialization.Encoding.PEM) for name, pair in issued.items()},
-        "server_key": _key_pem(server[1]),
-        "client_key": _key_pem(client[1]),
-        "encrypted_key": _key_pem(client[1], KEY_PASSWORD),
-        "other_key": _key_pem(other[1]),
+        "ca": ca.cert_pem.bytes(),
+        "server": server.cert_chain_pems[0].bytes(),
+        "server_key": _key_pem(server),
+        "client": client.cert_chain_pems[0].bytes(),
+        "client_key": _key_pem(client),
+        "encrypted_key": _key_pem(client, KEY_PASSWORD),
+        "other_ca": other_ca.cert_pem.bytes(),
+        "other_client": other.cert_chain_pems[0].bytes(),
+        "other_key": _key_pem(other),
     }
     paths = {name: folder / f"{name}.pem" for name in contents}
     for name, path in paths.items():

@@ -20,6 +20,7 @@ from coordination import registry
 from coordination.counters.stores.backends import counter_store, window_store
 from coordination.locks.stores.backends import lock_store
 from coordination.queues.stores.backends import queue_store
+from tests.support.connections.certificates import write_certificate
 from tests.support.deadlines import GENEROUS_S, short_deadline
 from tests.support.tcp_proxy import LOOPBACK, READ_BYTES, TcpProxy, ignore
 from tests.support.waiting import until
@@ -123,13 +124,7 @@ def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
 @pytest.fixture
 def tls_url(tmp_path: Path) -> Iterator[str]:
     """Start a Redis with TLS, and yield its URL."""
-    key, certificate = tmp_path / "key.pem", tmp_path / "cert.pem"
-    subprocess.run(
-        ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "1",
-         "-subj", "/CN=127.0.0.1", "-addext", "subjectAltName=IP:127.0.0.1",
-         "-keyout", str(key), "-out", str(certificate)],
-        check=True, capture_output=True,
-    )  # fmt: skip
+    certificate, key = write_certificate(tmp_path, "127.0.0.1")
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
     server = OwnRedis(

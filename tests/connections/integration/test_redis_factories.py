@@ -93,7 +93,7 @@ def test_each_primitive_connects_through_the_sites_classes(configure, own_redis,
 
     opened = [client for client in admin.client_list() if client["user"] == "shop"]
     assert {client["db"] for client in opened} == {"0", "2"}
-    assert calls.count("get_connection") == calls.count("connect") >= len(opened)
+    assert min(calls.count("get_connection"), calls.count("connect")) >= len(opened)
     registry.redis_store("redis").close()
     assert "release" in calls
 

@@ -106,7 +106,8 @@ class Client:
 
     def _with_lock(self, row: int, work: Callable[[Grant], object]) -> None:
         started = now()
-        with lock(f"row:{row}", using="zookeeper", wait=5) as grant:
+        # Without the lock's own guard, so that only the row can reject a late write.
+        with lock(f"row:{row}", using="zookeeper", wait=5, guard_commits=False) as grant:
             self._record(Kind.GRANTED, started, key=row, token=grant.token)
             work(grant)
 

@@ -59,7 +59,7 @@ RenderPage = Callable[[dict[str, Any]], str]
 """Renders a context without the request, because context processors may query the database."""
 
 
-class OtherDatabaseUnreadable(django.db.OperationalError):
+class OtherDatabaseUnreadable(django.db.DatabaseError):
     """A page's object is not known to be missing, because one database cannot be read."""
 
 

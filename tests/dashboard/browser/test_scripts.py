@@ -85,7 +85,8 @@ def evaluate(page: Page, script: str, histories_: list, module: str):
 
 def test_every_module_loads_in_the_page(web: Web, open_tab: OpenTab) -> None:
     modules = [name for name in assets.bundle().files if name.endswith(".js")]
-    names = [name for name in modules if "/pages/" not in name and "theme" not in name]
+    of_one_page = ("/pages/", "theme", "retry.js")
+    names = [name for name in modules if not any(part in name for part in of_one_page)]
     assert len(names) > 10
     with open_tab(web, viewer()) as page:
         page.goto("/locks/")  # the modules of lists need their elements

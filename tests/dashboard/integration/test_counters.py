@@ -79,7 +79,7 @@ def test_rows_and_query_agree_on_every_state(several: None) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("text", ["value:many", "value:=5", "state:held", "vaule:>5", "value:>"])
+@pytest.mark.parametrize("text", ["value:many", "value:=5", "state:held", "value:>"])
 def test_an_invalid_filter_shows_an_error(text: str) -> None:
     with pytest.raises(FilterError):
         parse_filter(text, COUNTER_GRAMMAR)

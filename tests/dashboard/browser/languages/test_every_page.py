@@ -56,6 +56,7 @@ def test_every_page(web, open_tab, language):
     assert overview.isascii() == (language == "en")
     addresses = deque(["/", "/verdicts/atomicity/", "/ring/", "/find?q=e", "/queues/redis/emails"])
     addresses += ["/task-results/", "/task-summary/", "/schedule/"]  # only with a task backend
+    addresses += ["/celery-tasks/", "/celery-summary/"]  # only with the outbox
     seen = set()
     check = looks.take if language == "en" else looks.check_width
     with open_tab(web, make_user("ada", is_superuser=True)) as page:

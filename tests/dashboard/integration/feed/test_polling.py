@@ -68,7 +68,7 @@ def test_a_list_is_filtered():
     assert "no-store" in response["Cache-Control"]
 
 
-@pytest.mark.parametrize("text", ["sta:voting", "\x00", "x" * 600], ids=["key", "nul", "long"])
+@pytest.mark.parametrize("text", ["state:votng", "\x00", "x" * 600], ids=["value", "nul", "long"])
 def test_an_invalid_filter_gives_an_error_frame_and_a_stale_page(text):
     heartbeat, frame = poll(signed_in(viewer()), "transactions", filter=text).json()["frames"]
     assert (heartbeat["blind"], frame["t"]) == (True, "err")

@@ -165,7 +165,7 @@ def test_a_user_has_ten_sockets_and_the_next_is_closed(web: Web) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("text", ["sta:voting", 'name:"x', "age:old", "\x00", "\ud800x"])
+@pytest.mark.parametrize("text", ["state:votng", 'name:"x', "age:old", "\x00", "\ud800x"])
 def test_an_invalid_filter_gives_an_error_frame_and_keeps_the_socket(
     web: Web,
     text: str,

@@ -100,7 +100,7 @@ def test_encrypted_task_is_found_by_name_and_shows_only_its_error_class(
 
 def test_running_task_shows_its_age_and_a_lost_one_its_error(client, database):
     store_tasks("running", 1, ago_s=7200)
-    store_tasks("lost", 1)
+    store_tasks("lost", 1, is_last=True)
 
     page = client.get("/task-results/")
 

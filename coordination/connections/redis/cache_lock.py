@@ -27,7 +27,7 @@ class _LockClient:
         return self._store.call("GET", name)
 
     def get_encoder(self) -> Encoder:
-        return Encoder("utf-8", "strict", decode_responses=False)  # type: ignore[no-untyped-call]
+        return Encoder("utf-8", "strict", decode_responses=False)
 
     def script(self, source: str) -> Callable[..., Any]:
         def run(keys: Sequence[Argument], args: Sequence[Argument], client: object) -> Any:

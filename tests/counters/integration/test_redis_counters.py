@@ -207,6 +207,21 @@ def test_change_is_not_applied_if_its_event_fails(own: OwnRedis) -> None:
     assert c.read() == (5, 1)
 
 
+def test_add_many_is_one_script_with_an_event_for_each_amount(own: OwnRedis) -> None:
+    c = counter("a", maximum=10)
+    c.add_many([(1, "first")])
+    with own.client() as client:
+        client.config_resetstat()
+
+        first, second, refused, third = c.add_many([(1, "first"), 2, 20, 3])
+
+        calls = client.info("commandstats")
+    assert (first, second, type(refused), third) == (1, 3, BoundExceeded, 6)
+    assert calls["cmdstat_evalsha"]["calls"] == 1
+    assert not any(name.startswith("cmdstat_xinfo") for name in calls)
+    assert [each.after for each in c.history()] == [6, 3, 1]
+
+
 @pytest.mark.slow
 def test_event_stream_is_trimmed(own: OwnRedis) -> None:
     c = counter("a")

@@ -4,6 +4,7 @@
 -- microsecond. NOTE goes before the values in the JSON object.
 local clock = redis.call('TIME')
 local now = clock[1] .. string.sub('000000', #clock[2] + 1) .. clock[2]
+--#include $next_id
 local packed = KIND .. '\ncounter\n' .. ARGV[1] .. '\n' .. now .. '\n' .. ARGV[2] .. '\n'
     .. ARGV[3] .. '\n' .. version .. '\n{' .. NOTE .. '"before":' .. before .. ',"after":' .. after .. '}'
 local added = redis.pcall('XADD', KEYS[3], now .. '-0', 'e', packed)

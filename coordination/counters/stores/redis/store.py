@@ -62,6 +62,8 @@ class RedisCounterStore:
         self.redis = store
         self.node = node
         self.add = store.script(LUA.source("add"))
+        next_id = LUA.source("next_event_id")
+        self.add_many = store.script(LUA.source("add_many", next_id=next_id))
         self.write = store.script(LUA.source("set"))
         self.delete = store.script(LUA.source("delete"))
 
@@ -113,13 +115,14 @@ class RedisCounter:
     def change_many(
         self, changes: Sequence[CounterChange]
     ) -> list[ChangeResult | CoordinationError]:
-        if any(change.operation is not CounterOperation.ADD for change in changes):
+        if any(change.operation is not CounterOperation.ADD or change.actor for change in changes):
             return [self.change(change) for change in changes]
         self._store.durability.verify()
         add, started_at = self._store.add, clock.monotonic()
         try:
-            replies = add.many([self._script_arguments(change) for change in changes])
+            replies = self._store.add_many(*self._batch_arguments(changes))
         except OutcomeUnknown as unknown:
+            # One script for each, because together their searches could block the server.
             retry_arguments = [self._script_arguments(change, is_retry=True) for change in changes]
             replies = self._retry(
                 started_at, unknown, lambda left_ms: add.many(retry_arguments, deadline_ms=left_ms)
@@ -194,6 +197,19 @@ class RedisCounter:
             holds = f"{shard_prefix(shard)}holds:{self._rules.name}"
             return (*keys, holds, tombstones_key(shard)), (*common, *own, unobserved_age_ms())
         return keys, (*common, *own)
+
+    def _batch_arguments(self, changes: Sequence[CounterChange]) -> tuple[Command, Command]:
+        """Return the keys and arguments that add_many.lua expects."""
+        keys = (self._value, self._result_prefix, self._events, self._held, self._bounds)
+        arguments: list[str | int] = [
+            self._rules.name,
+            self._store.node,
+            self._rules_text,
+            self._note,
+        ]
+        for change in changes:
+            arguments += change.id, self._op_id_ttl_ms if change.op_id else "", change.number
+        return keys, arguments
 
     def _retry[T](self, started_at: float, unknown: OutcomeUnknown, call: Callable[[int], T]) -> T:
         """Retry a call whose reply was lost, within the time left of the store's deadline.

@@ -17,7 +17,6 @@ from django.db import connections
 from coordination.runtime import hand_overs
 
 _CHANGED_IN_PLACE: Final = {
-    "asgiref.local": "builtins",  # a dict, which asgiref 3.8 does not copy before a change
     "current_context": "decimal",
     "current_scope": "sentry_sdk.scope",
     "decimal_context": "decimal",  # without its C extension

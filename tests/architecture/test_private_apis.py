@@ -26,7 +26,9 @@ PRIVATE = {
     },
     "asgiref": {
         "asgiref.sync": "_restore_context",
-        "asgiref.sync:AsyncToSync": "executors",
+        "asgiref.sync:AsyncToSync": (
+            "async_single_thread_context context_to_thread_executor executors"
+        ),
         "asgiref.sync:SyncToAsync": "__call__ thread_sensitive_context threadlocal",
     },
     "celery": {
@@ -134,6 +136,7 @@ PRIVATE = {
 OF_PYTHON = {
     "_thread:RLock": "_is_owned",
     "asyncio": "_get_running_loop _set_running_loop",
+    "asyncio:BaseEventLoop": "self._asyncgens self._default_executor self._ready self._scheduled",
     "atexit": "_clear _run_exitfuncs",
     "importlib._bootstrap": "_handle_fromlist _module_locks",
     "logging": "_handlerList",

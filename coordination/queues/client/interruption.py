@@ -7,9 +7,8 @@ from contextlib import suppress
 from copy import copy
 from functools import partial
 
-from asgiref.sync import async_to_sync
-
 from coordination.exceptions import HandlerTimeout
+from coordination.queues.client.kept_loop import run_on_kept_loop
 
 
 class AttemptInterruption:
@@ -52,8 +51,7 @@ class AttemptInterruption:
 
     def call_async[T](self, function: Callable[[], Awaitable[T]]) -> T:
         """Run async code that may be cancelled. Its `sync_to_async` calls use this thread."""
-        run: Callable[[], T] = partial(async_to_sync(self._await), function)
-        return self._enforce_timeout(run)
+        return self._enforce_timeout(partial(run_on_kept_loop, partial(self._await, function)))
 
     def _enforce_timeout[T](self, function: Callable[[], T]) -> T:
         try:

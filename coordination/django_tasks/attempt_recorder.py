@@ -13,8 +13,10 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
+from django.utils import timezone
+
 from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
-from coordination.django_tasks import remote_results, result_changes, results
+from coordination.django_tasks import batched_results, remote_results, result_changes, results
 from coordination.django_tasks.core.free_runs import FreeRun
 from coordination.django_tasks.database_retry import persist, retry_during_outage
 from coordination.django_tasks.framework import InvalidTask, TaskResult, task_finished
@@ -49,6 +51,7 @@ class AttemptRecorder:
         self._delivery = attempt.delivery
         self._using = maintainer.using
         self._shutdown = maintainer.shutdown
+        self._saves = maintainer.saves
 
     def running_row(self) -> TaskRow | None:
         """Return the task's row if it shows this attempt as running."""
@@ -78,6 +81,20 @@ class AttemptRecorder:
                 raise
             row.value = None
             raise UnstorableResult(error) from error
+
+    def save_with_others(self, row: TaskRow) -> bool:
+        """Like `save_success`, in one statement with the successes of the other threads."""
+        now = timezone.now()
+        save = partial(self._saves.save, row.pk, batched_results.success_of(row, now))
+        try:
+            is_first = self._persist(save)
+        except DATABASE_ERRORS as error:
+            if is_transient(error):
+                raise
+            return self.save_success(row)  # which tells whether this value is the cause
+        if is_first:
+            results.mark_successful(row, now)
+        return is_first
 
     def send_rejection(self, row: TaskRow, error: InvalidTask) -> None:
         """Fail the result of another project's task in that project. Call this before the ack."""

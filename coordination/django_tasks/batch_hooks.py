@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
@@ -116,6 +117,10 @@ class BatchHooks(Handler):
                 finish()
         return None
 
+    def ack_bytes(self, attempt: HandlerAttempt) -> int:
+        state = batch_state(attempt)
+        return len(state.success.value_json) if state and state.success else 0
+
     def after_companion_error(
         self, attempts: Sequence[HandlerAttempt], outcomes: Sequence[Settlement], error: Exception
     ) -> Sequence[Settlement]:
@@ -158,7 +163,7 @@ class BatchHooks(Handler):
         if outcome.action is SettleAction.RELEASE:
             recorder.postpone(row, state.free_run if state else None)
         elif state is not None and state.success is not None:
-            row.value = state.success.value
+            row.value = json.loads(state.success.value_json)
             try:
                 successful_attempts.succeed(attempt, recorder, row)
             except UnstorableResult as error:

@@ -38,6 +38,16 @@ INSERT INTO concord_task (id, call, status, enqueued_at, forget_at, workers, err
 SELECT key, value, 'READY', %s::timestamptz, %s::timestamptz, '[]', '[]', '', false
 FROM jsonb_each(%s::jsonb) ON CONFLICT DO NOTHING"""
 _START: Final = "SELECT concord_task_start(%s, %s)"
+# The aggregate locks the rows before the function runs. After a lost reply, the statement
+# recognizes its own effect by the time.
+_SUCCEED: Final = """
+WITH given AS (SELECT %s::jsonb AS outcomes), first AS (
+    SELECT id FROM concord_task
+    WHERE id = ANY (ARRAY(SELECT jsonb_object_keys(outcomes -> 'successes') FROM given))
+        AND (status <> 'SUCCESSFUL'
+            OR finished_at = (SELECT outcomes -> 'successes' -> id ->> 1 FROM given)::timestamptz)
+    FOR NO KEY UPDATE)
+SELECT jsonb_agg(id)::text, concord_task_finish((SELECT outcomes FROM given)) FROM first"""
 # A join with the argument could make PostgreSQL scan the table.
 # The caller of `stop()` may keep a row locked, which must not delay the other heartbeats.
 # A task that was reserved within the last second may still be waiting for a thread.
@@ -71,9 +81,9 @@ class BatchStart(NamedTuple):
 
 
 class BatchSuccess(NamedTuple):
-    """A task's return value as it is stored, and the time at which it finished."""
+    """The JSON of a task's return value as it is stored, and the time at which it finished."""
 
-    value: Any
+    value_json: str
     finished_at: str
 
 
@@ -126,10 +136,10 @@ def start(
     return _starts(ids, attempt)
 
 
-def success_of(row: TaskRow) -> BatchSuccess:
-    """Return the argument of `finish_with_settle` for a row that has succeeded in memory."""
-    assert row.finished_at is not None
-    return BatchSuccess(converted(row, "value", with_current_key), _text(row.finished_at))
+def success_of(row: TaskRow, finished_at: datetime) -> BatchSuccess:
+    """Return the argument of `finish_with_settle` for a task that has returned `row.value`."""
+    value = "null" if row.value is None else json.dumps(converted(row, "value", with_current_key))
+    return BatchSuccess(value, _text(finished_at))
 
 
 def finish_with_settle(
@@ -139,13 +149,19 @@ def finish_with_settle(
 ) -> Companion:
     """Return the call that records successes, and undoes `start` for the receipts in `releases`."""
     prune_at = datetime.now(UTC) + timedelta(milliseconds=conf.current().history_ms)
-    outcomes = {
-        "successes": successes,
-        "releases": releases,
-        "free_runs": free_runs,
-        "prune_at": _text(prune_at),
-    }
-    return Companion("settle", "concord_task_finish", json.dumps(outcomes))
+    others = json.dumps({"releases": releases, "free_runs": free_runs, "prune_at": _text(prune_at)})
+    # The values are JSON already, and `json` cannot embed them.
+    members = ",".join(
+        f'{json.dumps(id_)}:[{value},"{at}"]' for id_, (value, at) in successes.items()
+    )
+    return Companion("settle", "concord_task_finish", f'{{"successes":{{{members}}},{others[1:]}')
+
+
+def succeed(successes: Mapping[str, BatchSuccess], *, using: str) -> set[str]:
+    """Record successes before their acks. Return the tasks that had no earlier success."""
+    outcomes = finish_with_settle(successes, {}).argument
+    ids = _pool(using).value(_SUCCEED, [outcomes], deadline_ms=DEADLINE_MS)
+    return set(json.loads(ids or "[]"))
 
 
 def finish_separately(call: Companion, *, using: str) -> None:

@@ -3,6 +3,7 @@
 No other module needs to know which one is installed. If both are, Django's own is used.
 """
 
+import logging
 from contextlib import nullcontext
 from importlib import import_module
 from importlib.util import find_spec
@@ -64,6 +65,7 @@ __all__ = [
     "TaskResultDoesNotExist",
     "TaskResultStatus",
     "has_own_receivers",
+    "is_heard",
     "normalize_json",
     "task",
     "task_backends",
@@ -73,6 +75,12 @@ __all__ = [
 ]
 
 keep_clients(task_backends)
+_framework_logger = logging.getLogger(Task.__module__.rpartition(".")[0])
+
+
+def is_heard(signal: Signal) -> bool:
+    """Return whether sending the signal for a task that has not failed would have any effect."""
+    return _framework_logger.isEnabledFor(logging.INFO) or has_own_receivers(signal)
 
 
 def has_own_receivers(signal: Signal) -> bool:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from contextvars import ContextVar
+from contextlib import suppress
+from contextvars import ContextVar, Token
 from decimal import Decimal
 from itertools import count
 from numbers import Integral, Real
@@ -72,14 +71,9 @@ def current_attempt() -> HandlerAttempt | None:
     return _attempt.get()
 
 
-@contextmanager
-def reporting_to(attempt: HandlerAttempt) -> Iterator[None]:
-    """Have `report_progress()` apply to `attempt` during the block."""
-    token = _attempt.set(attempt)
-    try:
-        yield
-    finally:
-        _attempt.reset(token)
+def reporting_to(attempt: HandlerAttempt) -> Token[HandlerAttempt | None]:
+    """Have `report_progress()` apply to `attempt` during the `with` block."""
+    return _attempt.set(attempt)
 
 
 def _amount(value: object, what: str) -> float:

@@ -66,6 +66,9 @@ _START_FIELDS: Final = (
     *("status", "receipt", "is_last", "started_at", "last_attempted_at", "finished_at"),
     *("workers", "errors", "retries", "is_cancelled", "is_prefetched", "attempts"),
 )
+_NEW_COLUMNS: Final = {
+    field.attname: field.default if field.has_default() else None for field in TaskRow._meta.fields
+} | {"status": READY, "receipt": "", "is_last": False}
 
 
 class WorkerVanished(Exception):
@@ -81,19 +84,15 @@ class LastAttemptStarted(Exception):
 
 def new_row(id_: str, call: TaskCall) -> TaskRow:
     """Return an unsaved row for a task that has not started."""
-    return TaskRow(
-        id=id_,
-        call=call,
-        status=READY,
-        enqueued_at=enqueued_at(call),
-        workers=[],
-        errors=[],
-        receipt="",
-        is_last=False,
-        forget_at=first_prune_at(call),
-        # Its default would create a connection object, which each later task would have to check.
-        stop_request=None,
-    )
+    columns: dict[str, Any] = _NEW_COLUMNS | {
+        "id": id_,
+        "call": call,
+        "enqueued_at": enqueued_at(call),
+        "forget_at": first_prune_at(call),
+        "workers": [],
+        "errors": [],
+    }
+    return TaskRow(*columns.values())  # as `Model.from_db` does; keywords take five times as long
 
 
 def new_result[**P, T](id_: str, call: TaskCall, task: Task[P, T]) -> TaskResult[P, T]:
@@ -227,9 +226,9 @@ def succeed(row: TaskRow, value: Any, *, using: str, **columns: Any) -> bool:
     return _record(row, TaskEvent.SUCCEED, Q(), {"value": value, **columns}, using)
 
 
-def mark_successful(row: TaskRow) -> None:
+def mark_successful(row: TaskRow, at: datetime) -> None:
     """Change the row in memory as `succeed` does."""
-    _assign(row, row_states.columns_after(TaskEvent.SUCCEED, timezone.now()))
+    _assign(row, row_states.columns_after(TaskEvent.SUCCEED, at))
 
 
 def running_row(id_: str, *, receipt: str, using: str) -> TaskRow | None:

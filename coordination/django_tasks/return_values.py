@@ -18,10 +18,10 @@ from coordination.django_tasks import batched_results, value_encoding
 from coordination.django_tasks.attempt_recorder import UnstorableResult
 from coordination.django_tasks.database_retry import retry_during_outage
 from coordination.django_tasks.framework import Task
-from coordination.django_tasks.message_body import normalized
+from coordination.django_tasks.message_body import new_normalizer, normalized
 from coordination.django_tasks.row_encryption import converted, with_current_key
 from coordination.django_tasks.tables import TaskRow
-from coordination.kernel.json_values import BODY_SETTING, json_value
+from coordination.kernel.json_values import BODY_SETTING, trusted_json
 
 # The caller of `stop()` locks the row, and may then wait for the task's rows. If the task's own
 # transaction waited too, the database would break that deadlock by failing the caller.
@@ -30,6 +30,8 @@ SELECT id FROM concord_task
 WHERE id = %s AND current_setting('transaction_isolation') = 'read committed'
 FOR NO KEY UPDATE SKIP LOCKED"""
 LOCK_POLL_S: Final = 0.05
+_PLAIN_SIZE_FACTOR: Final = 13
+"""A normalizer counts 2 bytes for a number, whose JSON takes up to 25 with its comma."""
 
 
 def to_stored(returned: Any, task: Task[..., Any]) -> Any:
@@ -38,15 +40,18 @@ def to_stored(returned: Any, task: Task[..., Any]) -> Any:
         return None
     limit = conf.current().queues.body_bytes_max
     what = f"the return value of task {task.module_path}"
+    normalizer = new_normalizer()
     try:
-        value = normalized(returned, what)
+        value = normalized(returned, what, normalizer)
         encoded = value_encoding.encode(value)
-        json_value(encoded, what=what, bytes_max=limit, setting=BODY_SETTING)
+        if encoded is not value or normalizer.size * _PLAIN_SIZE_FACTOR > limit:
+            trusted_json(encoded, what=what, bytes_max=limit, setting=BODY_SETTING)
     except (TypeError, ValueError, RecursionError) as error:
         raise UnstorableResult(error) from error
     # Older Concord releases cannot decode encoded values, so encode only if the JSON column needs
     # it.
-    return value if value_encoding.is_plain(value, large_integers=True) else encoded
+    is_plain = encoded is value or value_encoding.is_plain(value, large_integers=True)
+    return value if is_plain else encoded
 
 
 def save_before_commit(

@@ -2,6 +2,7 @@
 
 from collections.abc import Set
 from datetime import datetime
+from functools import cache
 from typing import Any, Final
 
 from django.db import connections
@@ -65,12 +66,14 @@ def allowing(event: TaskEvent, *, using: str) -> Q:
 
 def columns_after(event: TaskEvent, at: datetime) -> dict[str, Any]:
     """Return the values that put a row into the state to which `event` leads."""
+    columns = _fixed_columns(event)
+    return {**columns, "finished_at": None if columns["status"] in OPEN_STATUSES else at}
+
+
+@cache
+def _fixed_columns(event: TaskEvent) -> dict[str, Any]:
     target = DEFINITIONS[TRANSITIONS[event].target]
-    columns: dict[str, Any] = {
-        "status": target.status,
-        "is_cancelled": bool(target.is_cancelled),
-        "finished_at": None if target.status in OPEN_STATUSES else at,
-    }
+    columns: dict[str, Any] = {"status": target.status, "is_cancelled": bool(target.is_cancelled)}
     if target.has_receipt is False:
         columns |= {"receipt": "", "is_last": False, "heard_until": None}
     return columns

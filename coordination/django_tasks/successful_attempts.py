@@ -1,8 +1,9 @@
 """Ends an attempt whose task has succeeded. A worker records every success through `succeed`."""
 
-import json
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any
+
+from django.utils import timezone
 
 from coordination.django_tasks import batched_results, remote_results, results
 from coordination.django_tasks.attempt_recorder import AttemptRecorder
@@ -11,6 +12,7 @@ from coordination.django_tasks.framework import (
     InvalidTask,
     TaskResult,
     has_own_receivers,
+    is_heard,
     task_finished,
 )
 from coordination.django_tasks.message_body import task_of
@@ -19,9 +21,6 @@ from coordination.exceptions import DecryptionFailed
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.core.attempt_history import AttemptEnding
 from coordination.queues.core.retry_rules import is_last_attempt
-
-BATCHED_VALUE_CHARS_MAX: Final = 4_000
-"""A task with a larger return value saves its result by itself, which keeps a batch small."""
 
 
 def succeed(
@@ -36,27 +35,33 @@ def succeed(
     Raises UnstorableResult, or during a shutdown the error of an outage.
     """
     state = batch_state(attempt)
-    if result is not None and state is not None and _may_save_with_batch(attempt, row):
-        results.mark_successful(row)
-        state.success = batched_results.success_of(row)
-        results.copy_outcome(row, result)
-        recorder.announce(result)
+    is_batched = result is not None and state is not None and _is_usual(attempt, row)
+    if is_batched and _may_wait_for_ack(attempt, row):
+        assert state is not None
+        assert result is not None
+        now = timezone.now()
+        state.success = batched_results.success_of(row, now)
+        if is_heard(task_finished):
+            results.mark_successful(row, now)
+            results.copy_outcome(row, result)
+            recorder.announce(result)
         return
     was_announced = state is not None and state.success is not None  # and its batch was refused
-    if not recorder.save_success(row) or was_announced:
+    is_first = recorder.save_with_others(row) if is_batched else recorder.save_success(row)
+    if not is_first or was_announced:
         return
     with suppress(InvalidTask, DecryptionFailed):  # another worker has run the task
         task = task_of(row.call) if result is None else result.task
         recorder.announce(results.to_task_result(row, task))
 
 
-def _may_save_with_batch(attempt: HandlerAttempt, row: TaskRow) -> bool:
+def _is_usual(attempt: HandlerAttempt, row: TaskRow) -> bool:
+    """Return whether the statement of a batch records all that there is to say."""
+    return attempt.ending is not AttemptEnding.SKIPPED and remote_results.REPLY_TO not in row.call
+
+
+def _may_wait_for_ack(attempt: HandlerAttempt, row: TaskRow) -> bool:
     delivery = attempt.delivery
-    if attempt.ending is AttemptEnding.SKIPPED:
-        return False
     if row.is_last and not is_last_attempt(delivery.queue.declared, delivery.attempts):
         return False  # this ack may wait, and a crash meanwhile would fail the task for good
-    if row.value is not None and len(json.dumps(row.value)) > BATCHED_VALUE_CHARS_MAX:
-        return False
-    # A receiver of the project may expect the result to be saved.
-    return remote_results.REPLY_TO not in row.call and not has_own_receivers(task_finished)
+    return not has_own_receivers(task_finished)  # which may expect the result to be saved

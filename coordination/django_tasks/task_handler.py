@@ -42,6 +42,7 @@ from coordination.django_tasks.framework import (
     Task,
     TaskContext,
     TaskResult,
+    is_heard,
     task_started,
 )
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
@@ -396,7 +397,8 @@ class TaskHandler(BatchHooks):
             self._mark_called(attempt, limit)
             attempt_control.start_timeout(attempt, task)
             attempt.make_current(task.func)
-            task_started.send(sender=type(task.get_backend()), task_result=result)
+            if is_heard(task_started):
+                task_started.send(sender=type(task.get_backend()), task_result=result)
             call = partial(_call_task, attempt, task, result)
             returned = call_eagerly(call, what=f"task {task.module_path}")
             return return_values.to_stored(returned, task)

@@ -17,31 +17,39 @@ FLOAT_MAX: Final = 1e16
 """Floats of this magnitude or more must be encoded: Python writes them with an exponent, and
 `jsonb` then returns them as integers.
 """
+_is_text: Final = str.__instancecheck__
 
 
-def is_plain(value: Any, *, large_integers: bool = False, depth: int = 2) -> bool:
+def is_plain(value: Any, *, large_integers: bool = False) -> bool:
     """Return whether a task argument or result can be sent in a queue message without encoding.
 
     `value` must already have passed through Django's `normalize_json`. Pass `large_integers` if the
     value is only stored in `jsonb`, which preserves integers of any size.
     """
-    if depth > DEPTH_MAX:
-        return False
-    if isinstance(value, str):
-        return unstorable_reason(value) is None
-    if isinstance(value, float):
-        return abs(value) < FLOAT_MAX
-    if isinstance(value, int):
-        return large_integers or abs(value) <= INTEGER_MAX
-    if isinstance(value, dict):
-        if MARKER in value or JSON_MARKER in value:
-            return False
-        if not all(isinstance(key, str) for key in value):
-            return False
-        value = [*value, *value.values()]
-    return value is None or all(
-        is_plain(item, large_integers=large_integers, depth=depth + 1) for item in value
-    )
+    texts: list[str] = []
+    level = [value]
+    # Level by level, because a call for each part would take twice as long.
+    for _depth in range(2, DEPTH_MAX + 1):
+        parts, level = level, []
+        for part in parts:
+            if isinstance(part, str):
+                texts.append(part)
+            elif isinstance(part, int):
+                if abs(part) > INTEGER_MAX and not large_integers:
+                    return False
+            elif isinstance(part, float):
+                if not abs(part) < FLOAT_MAX:  # also NaN
+                    return False
+            elif isinstance(part, dict):
+                if MARKER in part or JSON_MARKER in part or not all(map(_is_text, part)):
+                    return False
+                texts += part
+                level += part.values()
+            elif part is not None:
+                level += part
+        if not level:
+            return unstorable_reason("".join(texts)) is None
+    return False
 
 
 def encode(value: Any) -> Any:

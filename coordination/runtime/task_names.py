@@ -2,9 +2,7 @@
 
 import re
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
+from contextvars import ContextVar, Token
 from functools import lru_cache
 from pathlib import PurePath
 from typing import Final
@@ -15,14 +13,9 @@ _DJANGO_LAUNCHERS: Final = ("manage.py", "django-admin", "django")
 _django_task: Final = ContextVar("concord_task_name", default="")
 
 
-@contextmanager
-def running_task(name: str) -> Iterator[None]:
-    """Mark the block as the body of the Django task `name`."""
-    token = _django_task.set(name)
-    try:
-        yield
-    finally:
-        _django_task.reset(token)
+def running_task(name: str) -> Token[str]:
+    """Mark the `with` block as the body of the Django task `name`."""
+    return _django_task.set(name)
 
 
 def current_task_name() -> str:

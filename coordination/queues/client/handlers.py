@@ -57,6 +57,10 @@ class Handler:
     ) -> None:
         """Prepare a batch, which was reserved with `companion`, to run. This must not raise."""
 
+    def ack_bytes(self, attempt: HandlerAttempt) -> int:
+        """Return how much this attempt adds to the call that `before_settle` returns."""
+        return 0
+
     def before_settle(
         self, attempts: Sequence[HandlerAttempt], outcomes: Sequence[Settlement]
     ) -> Companion | None:

@@ -2,7 +2,7 @@
 
 import threading
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 from coordination import runtime
@@ -41,6 +41,8 @@ class PrefetchBuffer[M]:
         self._deadline = 0.0
         self._unacked: list[M] = []
         self._acks_in_transit = 0
+        self._is_acking = False
+        """Whether a worker is in `send_acks_in_turn`."""
         self._busy = 0
         """The number of workers that are running a handler or sending acks."""
         self._handling = 0
@@ -65,6 +67,8 @@ class PrefetchBuffer[M]:
         finally:
             with self._mutex:
                 self._acks_in_transit -= len(finished)
+                if finished:
+                    self._changed.notify()
 
     # For the workers
 
@@ -87,8 +91,8 @@ class PrefetchBuffer[M]:
     ) -> M | None:
         """Record the end of a handler call, and return the worker's next message.
 
-        If the result is None, the worker must call `wait_for_batch`, send the waiting acks, and
-        then call `mark_idle`.
+        If the result is None, the worker must call `wait_for_batch`, `send_acks_in_turn` and
+        `mark_idle`.
 
         Args:
             needs_ack: False if the handled `message` is already settled.
@@ -117,6 +121,25 @@ class PrefetchBuffer[M]:
         with self._mutex:
             if self._unacked and self._unfinished and self._is_empty():
                 self._batch_finished.wait(shared_ack_wait_s(self._timings))
+
+    def send_acks_in_turn(self, send: Callable[[], None]) -> None:
+        """Call `send` until no ack is left, unless another worker is doing that already.
+
+        The messages that finish during one call to the store then share the next.
+        """
+        has_turn = False
+        try:
+            while True:
+                with self._mutex:
+                    if self._is_acking and not has_turn:
+                        return
+                    self._is_acking = has_turn = bool(self._unacked)
+                if not has_turn:
+                    return
+                send()
+        finally:
+            if has_turn:  # `send` has raised
+                self._is_acking = False
 
     def mark_idle(self) -> None:
         """Count this worker as idle."""

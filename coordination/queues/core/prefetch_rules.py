@@ -3,10 +3,11 @@
 The *prefetch* is the number of messages that a consumer reserves beyond one for each idle thread.
 """
 
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from coordination.queues.core.retry_rules import is_last_attempt
-from coordination.queues.core.types import BATCH_BYTES_MAX, Declaration
+from coordination.queues.core.types import BATCH_BYTES_MAX, BATCH_MAX, Declaration
 
 PREFETCH_MAX = 64
 """The largest prefetch. It equals the size of a block in Redis, which is cheapest to take whole."""
@@ -16,6 +17,8 @@ HOLD_S = 0.1
 """The seconds for which a message may wait in the consumer for its handler, or for its ack."""
 SHARED_ACK_S = 0.005
 """The seconds for which a thread may wait for the rest of its batch, to ack all in one call."""
+ACK_BYTES_MAX = 2 * 1024 * 1024
+"""How much data, such as tasks' results, may travel with the acks of one call."""
 
 
 class HandlerTimings(NamedTuple):
@@ -28,10 +31,9 @@ class HandlerTimings(NamedTuple):
 
     def with_call(self, duration_s: float, *, since_previous_s: float) -> HandlerTimings:
         """Add a call that has finished `since_previous_s` after the previous one."""
+        calls, total_s, elapsed_s = self
         return HandlerTimings(
-            calls=self.calls + 1,
-            total_s=self.total_s + duration_s,
-            elapsed_s=self.elapsed_s + min(duration_s, since_previous_s),
+            calls + 1, total_s + duration_s, elapsed_s + min(duration_s, since_previous_s)
         )
 
 
@@ -70,6 +72,21 @@ def shared_ack_wait_s(timings: HandlerTimings) -> float:
     Slower handlers would not finish in that time, so their threads do not wait.
     """
     return SHARED_ACK_S if timings.total_s < SHARED_ACK_S * timings.calls else 0.0
+
+
+def ack_batches[M](messages: Iterable[M], size_of: Callable[[M], int]) -> Iterator[list[M]]:
+    """Split finished messages into calls. A message above the limit gets a call of its own."""
+    batch: list[M] = []
+    total = 0
+    for message in messages:
+        size = size_of(message)
+        if batch and (len(batch) == BATCH_MAX or total + size > ACK_BYTES_MAX):
+            yield batch
+            batch, total = [], 0
+        batch.append(message)
+        total += size
+    if batch:
+        yield batch
 
 
 def batch_size(*, idle_threads: int, prefetch: int) -> int:

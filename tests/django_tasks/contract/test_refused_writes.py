@@ -144,4 +144,4 @@ def test_atomic_task_does_not_conflict_with_its_heartbeat(database, name, level)
     handler.before_dispatch([attempt])
     handler(attempt)
     value, _ = attempt.attachment.success
-    assert (value, summary(result)) == (7, ["RUNNING", 1])
+    assert (value, summary(result)) == ("7", ["RUNNING", 1])

@@ -96,7 +96,9 @@ def with_sql(event, row, using):
         case TaskEvent.HEARTBEAT:
             batched_results.renew_heartbeats({row.receipt: row.pk}, using=using)
         case TaskEvent.SUCCEED:
-            call = batched_results.finish_with_settle({row.pk: (7, timezone.now().isoformat())}, {})
+            call = batched_results.finish_with_settle(
+                {row.pk: ("7", timezone.now().isoformat())}, {}
+            )
             batched_results.finish_separately(call, using=using)
         case TaskEvent.POSTPONE:
             call = batched_results.finish_with_settle({}, {row.pk: row.receipt})

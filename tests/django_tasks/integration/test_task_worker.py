@@ -1,18 +1,21 @@
 """The task worker's batches, its connections, and its options."""
 
 import signal
+from concurrent.futures import ThreadPoolExecutor
+from copy import copy
 
 import pytest
 from django.contrib.auth.models import Group
 from django.db import transaction
 
-from coordination.django_tasks import task_handler
+from coordination.django_tasks import batched_results, task_handler
 from coordination.django_tasks.backend_options import worker_options
 from coordination.django_tasks.framework import task_finished
 from coordination.django_tasks.tables import TaskRow
+from coordination.exceptions import OutcomeUnknown
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.core.types import SettleAction, Settlement
-from tests.support.connections.pool_statements import statements
+from tests.support.connections.pool_statements import interrupt_once, statements
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import (
@@ -98,6 +101,85 @@ def test_receiver_of_task_finished_finds_the_result_saved(database, name):
     finally:
         task_finished.disconnect(receiver)
     assert seen == ["SUCCESSFUL"]
+
+
+@pytest.fixture
+def heard():
+    """The id and return value of each `task_finished`."""
+    seen = []
+
+    def receiver(task_result, **_):
+        seen.append((task_result.id, task_result.return_value))
+
+    task_finished.connect(receiver)
+    yield seen
+    task_finished.disconnect(receiver)
+
+
+def dispatched(backend, name, *values):
+    """Enqueue a task that returns each value, and return a handler with their attempts."""
+    for value in values:
+        task_bodies.echo.using(queue_name=name).enqueue(value)
+    handler = task_handler.TaskHandler(task_handler.ResultMaintainer("default"))
+    attempts = [HandlerAttempt(each) for each in backend.queue(name).reserve(len(values))]
+    handler.before_dispatch(attempts)
+    return handler, attempts
+
+
+@pytest.mark.core
+def test_large_results_travel_with_the_acks(database, name, django_assert_num_queries):
+    values = ['"é\\' * 10_000, [{"id": number, "price": 0.5} for number in range(500)], None]
+    handler, attempts = dispatched(database, name, *values)
+
+    with django_assert_num_queries(0):
+        for each in attempts:
+            handler(each)
+
+    acks = [Settlement(each.delivery.receipt, SettleAction.ACK) for each in attempts]
+    batched_results.finish_separately(handler.before_settle(attempts, acks), using="default")
+    assert [database.get_result(each.delivery.id).return_value for each in attempts] == values
+    assert [handler.ack_bytes(each) > 10_000 for each in attempts] == [True, True, False]
+
+
+@pytest.mark.core
+def test_threads_share_the_statement_before_task_finished(database, name, heard, monkeypatch):
+    handler, (first, *others) = dispatched(database, name, *range(6))
+    saves, batches = handler._maintainer.saves, []
+    save_batch = saves._save_batch
+
+    def slowly(successes):
+        batches.append(len(successes))
+        if len(batches) == 1:
+            running.extend(threads.submit(handler, each) for each in others)
+            until(lambda: len(saves._waiting) == 5)
+        return save_batch(successes)
+
+    monkeypatch.setattr(saves, "_save_batch", slowly)
+    with ThreadPoolExecutor(5) as threads:
+        running = []
+        handler(first)
+
+    assert [each.exception() for each in running] == [None] * 5
+    assert batches == [1, 5]
+    assert sorted(heard) == sorted(TaskRow.objects.values_list("id", "value"))
+
+
+@pytest.mark.core
+def test_task_finished_is_sent_once_after_a_lost_reply_and_a_second_success(
+    database, name, heard, monkeypatch
+):
+    def lose_reply():
+        raise OutcomeUnknown("no reply")
+
+    handler, (attempt,) = dispatched(database, name, 7)
+    second = HandlerAttempt(attempt.delivery)
+    second.attachment = copy(attempt.attachment)
+    interrupt_once(monkeypatch, "concord_task_finish", after=lose_reply)
+
+    handler(attempt)
+    assert heard == [(attempt.delivery.id, 7)]
+    handler(second)
+    assert heard == [(attempt.delivery.id, 7)]
 
 
 @pytest.mark.sample(2)

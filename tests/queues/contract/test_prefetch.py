@@ -86,6 +86,35 @@ def test_threads_ack_their_batch_in_one_call(
 
 @pytest.mark.sample(2)
 @pytest.mark.core(1)
+def test_messages_that_finish_during_an_ack_share_the_next_call(q, monkeypatch):
+    monkeypatch.setattr(prefetch_rules, "SHARED_ACK_S", 0)
+    monkeypatch.setattr(prefetch_rules, "PREFETCH_WORK_S", 0)
+    is_acking, sizes, finished = threading.Event(), [], []
+    settle = q.store.settle
+
+    def slow_settle(declared, batch, **options):
+        sizes.append(len(batch))
+        is_acking.set()
+        until(lambda: len(finished) == 16)
+        pass_time(0.2)
+        return settle(declared, batch, **options)
+
+    def handle(message):
+        assert message.body == 0 or is_acking.wait(DEADLINE_S)
+        pass_time(message.body * 0.005)
+        finished.append(message.body)
+
+    monkeypatch.setattr(q.store, "settle", slow_settle)
+    q.publish_many(range(16))
+    with running(q, handle, concurrency=16):
+        until(lambda: q.stats().held == 0)
+
+    assert sum(sizes) == 16
+    assert len(sizes) <= 5
+
+
+@pytest.mark.sample(2)
+@pytest.mark.core(1)
 def test_slow_handler_holds_back_no_ack_of_its_batch(q: Queue) -> None:
     go_on = threading.Event()
     q.publish_many(range(4))

@@ -3,8 +3,10 @@
 import pytest
 
 from coordination.queues.core.prefetch_rules import (
+    ACK_BYTES_MAX,
     SHARED_ACK_S,
     HandlerTimings,
+    ack_batches,
     batch_size,
     has_collapsed,
     next_prefetch,
@@ -94,3 +96,11 @@ def test_batch_has_a_message_for_every_idle_thread(idle: int, prefetch: int, exp
 )
 def test_only_a_large_drop_is_a_collapse(prefetch: int, peak: int, expected: bool) -> None:
     assert has_collapsed(prefetch, peak=peak) is expected
+
+
+def test_acks_are_split_by_their_count_and_by_the_size_of_their_data():
+    half = ACK_BYTES_MAX // 2
+    sizes = [half, half, 1, 3 * half, 0]
+
+    assert list(ack_batches(sizes, int)) == [[half, half], [1], [3 * half], [0]]
+    assert list(map(len, ack_batches([0] * 1_001, int))) == [1_000, 1]

@@ -16,7 +16,8 @@ from coordination.queues.client.execution.suspect_gate import gate
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.lease_renewal import MessageLeaseRenewer
 from coordination.queues.client.queue_handle import QueueHandle
-from coordination.queues.core.types import BATCH_MAX, SettleAction, Settlement
+from coordination.queues.core.prefetch_rules import ack_batches
+from coordination.queues.core.types import SettleAction, Settlement
 from coordination.queues.inbox.retention import InboxRetention
 from coordination.queues.stores.companions import Companion, with_companion
 from coordination.runtime import clock
@@ -51,8 +52,7 @@ class MessageSettler:
 
     def ack(self, attempts: Sequence[HandlerAttempt]) -> None:
         """Ack messages whose handlers returned."""
-        for start in range(0, len(attempts), BATCH_MAX):
-            batch = attempts[start : start + BATCH_MAX]
+        for batch in ack_batches(attempts, self._handler.ack_bytes):
             receipts = [attempt.delivery.receipt for attempt in batch]
             self.settle(batch, acknowledgements.for_ack(receipts))
 

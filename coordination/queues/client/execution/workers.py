@@ -169,7 +169,7 @@ class Workers:
         while attempt is not None:
             attempt = self._conclude(runner, attempt, partial(run, attempt))
         self._buffer.wait_for_batch()
-        self.send_acks()
+        self._buffer.send_acks_in_turn(self.send_acks)
         if runner.is_spent and not self._buffer.is_closed():
             runner.refresh()  # while this worker counts as busy, no message is reserved for it
         self._buffer.mark_idle()

@@ -24,7 +24,7 @@ import pytest
 from celery import signature
 from django.conf import settings
 from django.core.cache import caches
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.db import connections, transaction
 from shop import tasks
 from shop.models import Account, Document, Product, Step
@@ -419,7 +419,10 @@ class UnflushedWrite(Scenario):
     def read(self, saved):
         expect(Product.objects.count(), 0)
         expect(caches["back"].get("product:7"), {"name": "desk lamp"})
-        manage("concord", "flush", "--once")
+        try:
+            manage("concord", "flush", "--once")
+        except CommandError as error:  # for the write that another scenario has had rejected
+            expect(str(error).endswith(", 1 remaining."), True)
         expect(list(Product.objects.values_list("pk", "name")), [(7, "desk lamp")])
 
 

@@ -1,9 +1,9 @@
 """The consumer behind `Queue.run()`.
 
 The calling thread reserves one message for each idle worker thread, and prefetches more while the
-handlers are fast. A worker that finds no next message waits briefly for the rest of its batch, and
-acks all finished ones in one call. If the handlers turn slow, the calling thread sends those acks
-and releases the prefetched messages.
+handlers are fast. During a backlog, it reserves the next batch while they run. A worker that finds
+no next message waits briefly for the rest of its batch, and acks all finished ones in one call. If
+the handlers turn slow, the calling thread sends those acks and releases the prefetched messages.
 
 A crash costs every reserved message an attempt. A message on its last attempt therefore never waits
 for a worker or for its ack. `suspect_gate` has the rules for a message that may have caused one.
@@ -133,6 +133,8 @@ class QueueConsumer:
         self._is_starting = True
         self._failing_since = math.inf
         self._prefetch = 0
+        self._has_backlog = False
+        """Whether the latest batch was full, so that the next may be reserved while it runs."""
         self._peak_prefetch = 0
         """The largest prefetch since the store last requeued what it had fetched ahead."""
         self._op = op_ids.new()
@@ -173,7 +175,7 @@ class QueueConsumer:
         while not (buffer.is_closed() or self._workers.failure):
             self._workers.report_overruns()
             idle_workers = self._wait_for_idle_workers()
-            if idle_workers == 0 or buffer.is_closed():
+            if idle_workers is None or buffer.is_closed():
                 continue
             started = clock.monotonic()
             try:
@@ -188,7 +190,8 @@ class QueueConsumer:
             failures = 0
             self._failing_since = math.inf
             self._renewer.add(deliveries)
-            if attempts := self._admit([HandlerAttempt(delivery) for delivery in deliveries]):
+            attempts = [HandlerAttempt(delivery) for delivery in deliveries]
+            if attempts := self._admit(attempts, is_ahead=idle_workers == 0):
                 self._dispatch(attempts, max(idle_workers, buffer.demand()))
 
     def _back_off(self, error: Exception, failures: int) -> None:
@@ -227,23 +230,28 @@ class QueueConsumer:
                     [HandlerAttempt(delivery) for delivery in self._fetch(count=1)]
                 )
 
-    def _wait_for_idle_workers(self) -> int:
+    def _wait_for_idle_workers(self) -> int | None:
         """Wait briefly until a worker thread needs a message, and return how many threads do.
 
+        Return 0 to reserve a batch ahead, and None to reserve nothing.
         Also send the pending acks, and release the prefetched messages if the handlers are slow.
         """
         buffer = self._buffer
-        buffer.wait_for_demand()
+        wants_more = self._has_backlog and self._prefetch > 0 and not gate.is_closed()
+        buffer.wait_for_demand(or_room=wants_more)
         # Read the demand first: once there is some, no worker leaves an ack behind.
         idle_workers = buffer.demand()
         is_stalled = buffer.is_stalled()
-        self._workers.send_acks()
+        if not buffer.is_acking_in_time():
+            self._workers.send_acks()
         if is_stalled:
             self._stop_prefetching(buffer.take_prefetched())
-        return idle_workers
+        is_ahead = wants_more and buffer.has_room() and not gate.is_closed()
+        return idle_workers if idle_workers or is_ahead else None
 
     def _reserve(self, idle_workers: int) -> list[Delivery]:
         queue = self._queue
+        self._has_backlog = False
         declared = self._declared = self._workers.declared = queue.declared
         share_options_in_code(queue.store, declared, is_starting=self._is_starting)
         self._is_starting = False
@@ -253,9 +261,14 @@ class QueueConsumer:
         self._adapt_prefetch()
         self._idle_workers = idle_workers
         count = prefetch_rules.batch_size(idle_threads=idle_workers, prefetch=self._prefetch)
-        return self._fetch(count)
+        if count == 0:
+            return []
+        # Ahead, this thread must not wait for messages, because it may soon have to release some.
+        deliveries = self._fetch(count, wait_s=STOP_CHECK_S if idle_workers else 0)
+        self._has_backlog = len(deliveries) == count
+        return deliveries
 
-    def _fetch(self, count: int) -> list[Delivery]:
+    def _fetch(self, count: int, *, wait_s: float = STOP_CHECK_S) -> list[Delivery]:
         queue = self._queue
         declared = self._declared
         if self._handler.limits_attempts:
@@ -263,7 +276,7 @@ class QueueConsumer:
         deliveries: list[Delivery] = []
         try:
             batch = _GatedReservation(
-                self, queue.store, declared, op=self._op, count=count, wait_s=STOP_CHECK_S
+                self, queue.store, declared, op=self._op, count=count, wait_s=wait_s
             ).run()
             found = [Delivery(queue, m, trusted_until=batch.trusted_until) for m in batch.messages]
             is_late = batch.trusted_until - clock.monotonic() < declared.visibility_ms / 2000
@@ -277,11 +290,15 @@ class QueueConsumer:
         self._op, self._op_reused = op_ids.new(), False
         return deliveries
 
-    def _admit(self, attempts: Sequence[HandlerAttempt]) -> list[HandlerAttempt]:
+    def _admit(self, attempts: Sequence[HandlerAttempt], *, is_ahead: bool) -> list[HandlerAttempt]:
         """Return the messages that may start now, and put the others back in the queue."""
         suspect = next((attempt for attempt in attempts if attempt.delivery.suspect), None)
         if suspect is None or not self.is_gated:
             return list(attempts)
+        self._has_backlog = False
+        if is_ahead:  # a suspect must not wait among other messages
+            self._settler.release(attempts)
+            return []
         self._settler.release([attempt for attempt in attempts if attempt is not suspect])
         if gate.isolate(suspect.delivery):
             return [suspect]

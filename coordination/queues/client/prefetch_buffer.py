@@ -36,8 +36,10 @@ class PrefetchBuffer[M]:
         self._assigned: deque[M] = deque()
         """The messages for which a worker was idle. They start even after the deadline."""
         self._prefetched: deque[M] = deque()
+        self._next_batch: tuple[Sequence[M], float] | None = None
+        """Messages that were reserved ahead, and their deadline. They follow `_prefetched`."""
         self._unfinished: set[M] = set()
-        """The messages of the latest batch whose handlers have not finished."""
+        """The messages of the latest batches whose handlers have not finished."""
         self._deadline = 0.0
         self._unacked: list[M] = []
         self._acks_in_transit = 0
@@ -156,6 +158,11 @@ class PrefetchBuffer[M]:
         worker may start only before `deadline`, a time on the monotonic clock.
         """
         with self._mutex:
+            if self._prefetched:  # these keep their own deadline
+                assert not assigned
+                self._next_batch = (prefetched, deadline) if prefetched else None
+                self._unfinished.update(prefetched)
+                return
             self._assigned.extend(assigned)
             self._prefetched.extend(prefetched)
             self._unfinished = {*assigned, *prefetched}
@@ -170,8 +177,15 @@ class PrefetchBuffer[M]:
         with self._mutex:
             return self._demand()
 
-    def wait_for_demand(self) -> None:
+    def has_room(self) -> bool:
+        """Return whether another batch may be reserved while the workers run this one."""
+        with self._mutex:
+            return self._has_room(counts_unacked=True)
+
+    def wait_for_demand(self, *, or_room: bool = False) -> None:
         """Wait until a worker thread needs a message or the consumer stops, with a timeout.
+
+        With `or_room`, the wait also ends if sending the acks would make `has_room` true.
 
         A slow handler must not hold up unsent acks and prefetched messages. The wait therefore
         times out at the current batch's deadline (see `fill`), so that the caller can send the acks
@@ -184,7 +198,19 @@ class PrefetchBuffer[M]:
             timeout_s = self._deadline - clock.monotonic()
             if timeout_s <= 0 and not (self._prefetched or self._unacked):
                 timeout_s = STOP_CHECK_S
-            self._changed.wait_for(lambda: self._demand() or self.is_closed(), timeout_s)
+            self._changed.wait_for(
+                lambda: (
+                    self._demand()
+                    or self.is_closed()
+                    or (or_room and self._has_room(counts_unacked=self._is_acking))
+                ),
+                timeout_s,
+            )
+
+    def is_acking_in_time(self) -> bool:
+        """Return whether a worker is sending the acks, and the batch's deadline has not passed."""
+        with self._mutex:
+            return self._is_acking and clock.monotonic() < self._deadline
 
     def is_stalled(self) -> bool:
         """Return whether the message handlers are too slow for prefetching.
@@ -200,9 +226,9 @@ class PrefetchBuffer[M]:
     def take_prefetched(self) -> list[M]:
         """Remove and return the prefetched messages that no worker has started to handle."""
         with self._mutex:
-            unstarted, self._prefetched = self._prefetched, deque()
+            unstarted = self._take_prefetched()
             self._unfinished.difference_update(unstarted)
-        return list(unstarted)
+        return unstarted
 
     def take_timings(self) -> HandlerTimings:
         """Return the timings of the finished handler calls, and reset them."""
@@ -214,9 +240,8 @@ class PrefetchBuffer[M]:
         """Make the workers exit once idle. Return the messages that no worker has taken."""
         with self._mutex:
             self._closed = True
-            unstarted = [*self._assigned, *self._prefetched]
+            unstarted = [*self._assigned, *self._take_prefetched()]
             self._assigned.clear()
-            self._prefetched.clear()
             self._filled.notify_all()
         return unstarted
 
@@ -228,9 +253,29 @@ class PrefetchBuffer[M]:
     def _start_next(self) -> M:
         message = (self._assigned or self._prefetched).popleft()
         self._handling += 1
-        if self._is_empty():
+        if not self._prefetched and self._next_batch is not None:
+            (messages, self._deadline), self._next_batch = self._next_batch, None
+            self._prefetched.extend(messages)
+            self._filled.notify(len(messages))
+            self._changed.notify()
+        elif self._is_empty():
             self._changed.notify()
         return message
+
+    def _take_prefetched(self) -> list[M]:
+        unstarted = [*self._prefetched, *(self._next_batch[0] if self._next_batch else ())]
+        self._prefetched.clear()
+        self._next_batch = None
+        return unstarted
+
+    def _has_room(self, *, counts_unacked: bool) -> bool:
+        if not self._prefetched or self._next_batch is not None:
+            return False
+        unacked = len(self._unacked) if counts_unacked else 0
+        waiting = len(self._assigned) + len(self._prefetched)
+        held = waiting + self._handling + unacked + self._acks_in_transit
+        # With the next batch, a crash costs at most `workers + 2 * PREFETCH_MAX` messages.
+        return held <= self._workers + PREFETCH_MAX and clock.monotonic() < self._deadline
 
     def _demand(self) -> int:
         # Slow acks hold back the next batch, which limits what a crash leaves unacked.

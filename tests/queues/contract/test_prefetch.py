@@ -15,6 +15,7 @@ from coordination.queues.api import Delivery, Queue
 from coordination.queues.client import consumer
 from coordination.queues.core import prefetch_rules
 from coordination.queues.core.types import Capability, SettleAction, Settlement
+from coordination.queues.stores.protocol import PrefetchingStore
 from tests.support.queues import agents
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one
@@ -59,7 +60,7 @@ def test_fast_handler_gets_batches_in_order(q: Queue, calls: QueueCallLog) -> No
     with running(q, lambda message: done.append(message.body), concurrency=1):
         until(lambda: len(done) == 300 and not calls.held())
     assert done == list(range(300))
-    assert len(calls.settled) == len(calls.reserved) < 60
+    assert max(len(calls.settled), len(calls.reserved)) < 60
     assert max(map(len, calls.reserved)) <= 64
     assert q.stats().held == 0
     balanced(q)
@@ -297,6 +298,35 @@ def test_crash_dead_letters_only_the_message_that_caused_it(
         survivor.kill()
     assert dead.body == 14
     assert dead.queue.reserve() == []
+
+
+@pytest.mark.sample(2)
+@pytest.mark.core(1)
+def test_next_batch_is_reserved_while_one_runs_and_released_at_a_stop(
+    q: Queue, calls: QueueCallLog
+) -> None:
+    if isinstance(q.store, PrefetchingStore):
+        pytest.skip("The broker sends the next batch ahead by itself.")
+    done, stop = list[int](), threading.Event()
+
+    def stop_once_a_later_batch_is_reserved(message: Delivery) -> None:
+        try:
+            until(lambda: message.receipt not in [each.receipt for each in calls.reserved[-1]])
+        finally:
+            stop.set()
+
+    def handler(message: Delivery) -> None:
+        done.append(message.body)
+        if message.body > 100 and calls.is_inside_batch(message):
+            stop_once_a_later_batch_is_reserved(message)
+
+    q.publish_many(range(400))
+    q.run(handler, concurrency=1, stop=stop)
+
+    rest = drained(q, at_least=400 - len(done))
+    assert done + [each.body for each in rest] == list(range(400))
+    assert {each.attempts for each in rest} == {1}
+    balanced(q)
 
 
 @pytest.mark.slow

@@ -26,8 +26,9 @@ class QueueCallLog:
         return [each for each in reserved if each.receipt not in settled]
 
     def is_inside_batch(self, message: Delivery) -> bool:
-        """Return whether the latest batch has messages both before and after `message`."""
-        return message.receipt in [each.receipt for each in self.reserved[-1][1:-1]]
+        """Return whether the message's batch has messages both before and after it."""
+        inner = (each for batch in self.reserved[-2:] for each in batch[1:-1])
+        return any(each.receipt == message.receipt for each in inner)
 
     def _record_reserve(self, queue: Declaration, **options: Any) -> ReserveResult:
         result = self._reserve(queue, **options)

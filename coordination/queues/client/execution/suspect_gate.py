@@ -55,6 +55,10 @@ class SuspectGate:
         self._suspect: Delivery | None = None
         """The suspect that is running or about to."""
 
+    def is_closed(self) -> bool:
+        """Return whether `begin_reserve` would wait."""
+        return clock.monotonic() < self._closed_until
+
     def begin_reserve(self, consumer: object) -> None:
         """Wait until the gate is open. The consumer must then reserve, and call `end_reserve`."""
         with self._mutex:

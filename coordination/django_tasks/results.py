@@ -92,7 +92,8 @@ def new_row(id_: str, call: TaskCall) -> TaskRow:
         "workers": [],
         "errors": [],
     }
-    return TaskRow(*columns.values())  # as `Model.from_db` does; keywords take five times as long
+    # As `Model.from_db` does, because keywords take five times as long.
+    return TaskRow(*columns.values())  # type: ignore[misc]
 
 
 def new_result[**P, T](id_: str, call: TaskCall, task: Task[P, T]) -> TaskResult[P, T]:

@@ -47,7 +47,7 @@ class _ReusableLoop(asyncio.SelectorEventLoop):
         self._own_files = len(self._files.get_map())
         self._has_used_threads = False
 
-    def call_soon_threadsafe(self, callback: Any, *args: Any, context: Any = None) -> Any:
+    def call_soon_threadsafe(self, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
         # asgiref remembers the loop in the worker's thread, and tries it at the next call.
         if not self.is_running():
             raise RuntimeError("Event loop is closed")

@@ -85,7 +85,7 @@ class AttemptRecorder:
     def save_with_others(self, row: TaskRow) -> bool:
         """Like `save_success`, in one statement with the successes of the other threads."""
         now = timezone.now()
-        save = partial(self._saves.save, row.pk, batched_results.success_of(row, now))
+        save = partial(self._saves.call, row.pk, batched_results.success_of(row, now))
         try:
             is_first = self._persist(save)
         except DATABASE_ERRORS as error:

@@ -157,11 +157,12 @@ def finish_with_settle(
     return Companion("settle", "concord_task_finish", f'{{"successes":{{{members}}},{others[1:]}')
 
 
-def succeed(successes: Mapping[str, BatchSuccess], *, using: str) -> set[str]:
-    """Record successes before their acks. Return the tasks that had no earlier success."""
+def succeed(successes: Mapping[str, BatchSuccess], *, using: str) -> dict[str, bool]:
+    """Record successes before their acks. Return for each task whether this was its first."""
     outcomes = finish_with_settle(successes, {}).argument
     ids = _pool(using).value(_SUCCEED, [outcomes], deadline_ms=DEADLINE_MS)
-    return set(json.loads(ids or "[]"))
+    first = set(json.loads(ids or "[]"))
+    return {id_: id_ in first for id_ in successes}
 
 
 def finish_separately(call: Companion, *, using: str) -> None:

@@ -13,9 +13,9 @@ from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks import batched_results, results
 from coordination.django_tasks.database_retry import persist
 from coordination.django_tasks.follow_ups.group_finisher import GroupFinisher
-from coordination.django_tasks.shared_saves import SharedSaves
 from coordination.django_tasks.watcher import TaskWatcher
 from coordination.observing.polling_loop import PollIntervals, run_loop
+from coordination.runtime.shared_calls import SharedCalls
 from coordination.runtime.shutdown import background_thread
 
 INTERVAL_S: Final = results.HEARTBEAT_TIMEOUT.total_seconds() / 4
@@ -32,7 +32,7 @@ class ResultMaintainer:
         """Once this is set, the worker no longer waits for the end of an outage."""
         self.watcher = TaskWatcher(using)
         self.groups = GroupFinisher()
-        self.saves = SharedSaves(partial(batched_results.succeed, using=using))
+        self.saves = SharedCalls(partial(batched_results.succeed, using=using))
         self._mutex = runtime.mutex()
         self._running: dict[str, str] = {}
         self._stopped = threading.Event()

@@ -36,6 +36,7 @@ from coordination.queues.client import exactly_once, op_ids
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.consumer_options import ConsumerOptions, Pool
 from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.execution.batch_turns import turns
 from coordination.queues.client.execution.process_pool import ChildStarter, child_starter
 from coordination.queues.client.execution.settler import MessageSettler
 from coordination.queues.client.execution.suspect_gate import gate
@@ -50,7 +51,7 @@ from coordination.queues.core.prefetch_rules import HOLD_S
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import POSTPONE_MS, Declaration
 from coordination.queues.inbox.retention import InboxRetention
-from coordination.queues.stores.companions import Companion, with_companion
+from coordination.queues.stores.companions import Companion, for_idle_queue, with_companion
 from coordination.queues.stores.declaration_cache import share_options_in_code
 from coordination.queues.stores.protocol import PrefetchingStore, QueueStore
 from coordination.runtime import clock
@@ -87,6 +88,16 @@ def prepared_consumer(
         yield lambda stop: QueueConsumer(queue, handler, options, server, stop).run()
 
 
+def _is_unhindered() -> bool:
+    """Return whether a consumer could reserve without waiting for the others."""
+    return not (gate.is_closed() or turns.is_contended())
+
+
+def _until_next_poll_s() -> float:
+    """Return a wait that ends at the same time for all consumers, so that they poll together."""
+    return STOP_CHECK_S - clock.monotonic() % STOP_CHECK_S
+
+
 class _GatedReservation(Reservation):
     """Polls only while no suspect is alone. After messages, the caller must call `end_reserve`."""
 
@@ -98,9 +109,12 @@ class _GatedReservation(Reservation):
         if self._consumer.is_gated:
             gate.begin_reserve(self._consumer)
         self.store = self._consumer.prepare_reserve()
+        self._consumer.is_idle = False  # also after an error, which may be this queue's alone
         batch = super().poll()
+        self._consumer.is_idle = batch.is_empty
         if batch.is_empty and self._consumer.is_gated:
             gate.end_reserve(self._consumer)
+            turns.give_back(self._consumer)
         return batch
 
 
@@ -121,6 +135,8 @@ class QueueConsumer:
         self._queue, self._handler, self._stop = queue, handler, stop
         self.is_gated = server is None
         """Whether a handler's crash would end this process, and not only a child."""
+        self.is_idle = True
+        """Whether the latest poll has found no message, or there was none yet."""
         self._renewer = MessageLeaseRenewer(queue)
         self._inbox = None if handler.atomic is None else InboxRetention(handler.atomic)
         self._settler = MessageSettler(queue, handler, self._renewer, self._inbox, stop)
@@ -135,6 +151,7 @@ class QueueConsumer:
         self._prefetch = 0
         self._has_backlog = False
         """Whether the latest batch was full, so that the next may be reserved while it runs."""
+        self._has_brief_handlers = False
         self._peak_prefetch = 0
         """The largest prefetch since the store last requeued what it had fetched ahead."""
         self._op = op_ids.new()
@@ -148,6 +165,7 @@ class QueueConsumer:
         """Consume until `stop` is set, then wait for running handlers."""
         with ExitStack() as stack:
             stack.callback(gate.leave, self)
+            stack.callback(turns.give_back, self)
             if self._inbox is not None:
                 stack.enter_context(self._inbox.running())
             # The workers exit first, so leases are renewed until the last message is settled.
@@ -167,7 +185,8 @@ class QueueConsumer:
         self._companion = self._handler.before_reserve(
             self._queue.store, self._declared, idle_workers=self._idle_workers
         )
-        return with_companion(self._queue.store, self._companion)
+        store = with_companion(self._queue.store, self._companion)
+        return for_idle_queue(store) if self.is_idle else store
 
     def _reserve_loop(self) -> None:
         buffer = self._buffer
@@ -193,6 +212,8 @@ class QueueConsumer:
             attempts = [HandlerAttempt(delivery) for delivery in deliveries]
             if attempts := self._admit(attempts, is_ahead=idle_workers == 0):
                 self._dispatch(attempts, max(idle_workers, buffer.demand()))
+            if not self._has_brief_handlers:
+                turns.give_back(self)  # they mostly wait, and so leave the interpreter to others
 
     def _back_off(self, error: Exception, failures: int) -> None:
         if failures % WARN_EVERY == 1:
@@ -237,8 +258,9 @@ class QueueConsumer:
         Also send the pending acks, and release the prefetched messages if the handlers are slow.
         """
         buffer = self._buffer
-        wants_more = self._has_backlog and self._prefetch > 0 and not gate.is_closed()
+        wants_more = self._has_backlog and self._prefetch > 0 and _is_unhindered()
         buffer.wait_for_demand(or_room=wants_more)
+        turns.give_back(self)
         # Read the demand first: once there is some, no worker leaves an ack behind.
         idle_workers = buffer.demand()
         is_stalled = buffer.is_stalled()
@@ -246,11 +268,13 @@ class QueueConsumer:
             self._workers.send_acks()
         if is_stalled:
             self._stop_prefetching(buffer.take_prefetched())
-        is_ahead = wants_more and buffer.has_room() and not gate.is_closed()
+        is_ahead = wants_more and buffer.has_room() and _is_unhindered()
         return idle_workers if idle_workers or is_ahead else None
 
     def _reserve(self, idle_workers: int) -> list[Delivery]:
         queue = self._queue
+        if self._has_backlog and self._prefetch and self.is_gated:
+            turns.take(self, self._stop)
         self._has_backlog = False
         declared = self._declared = self._workers.declared = queue.declared
         share_options_in_code(queue.store, declared, is_starting=self._is_starting)
@@ -264,7 +288,7 @@ class QueueConsumer:
         if count == 0:
             return []
         # Ahead, this thread must not wait for messages, because it may soon have to release some.
-        deliveries = self._fetch(count, wait_s=STOP_CHECK_S if idle_workers else 0)
+        deliveries = self._fetch(count, wait_s=_until_next_poll_s() if idle_workers else 0)
         self._has_backlog = len(deliveries) == count
         return deliveries
 
@@ -307,6 +331,8 @@ class QueueConsumer:
 
     def _adapt_prefetch(self) -> None:
         timings = self._buffer.take_timings()
+        if timings.calls:
+            self._has_brief_handlers = prefetch_rules.are_brief(timings)
         limit = prefetch_rules.prefetch_limit(
             self._declared, body_bytes_max=conf.current().queues.body_bytes_max
         )

@@ -66,12 +66,17 @@ def next_prefetch(previous: int, timings: HandlerTimings, *, limit: int) -> int:
     return int(allowed_s / timings.elapsed_s)
 
 
+def are_brief(timings: HandlerTimings) -> bool:
+    """Return whether the handlers are so short that they cannot have waited for much."""
+    return timings.total_s < SHARED_ACK_S * timings.calls
+
+
 def shared_ack_wait_s(timings: HandlerTimings) -> float:
     """Return how long a thread without a next message waits for its batch before it sends the acks.
 
     Slower handlers would not finish in that time, so their threads do not wait.
     """
-    return SHARED_ACK_S if timings.total_s < SHARED_ACK_S * timings.calls else 0.0
+    return SHARED_ACK_S if are_brief(timings) else 0.0
 
 
 def ack_batches[M](messages: Iterable[M], size_of: Callable[[M], int]) -> Iterator[list[M]]:

@@ -29,20 +29,27 @@ class Companion:
     """What the function returned after a publish or a reserve."""
 
 
-class CompanionStore:
-    """Forwards every call to a PostgreSQL store, and adds `companion=` to one operation."""
+class _StoreView:
+    """Forwards every call to a PostgreSQL store, and adds arguments to one operation."""
 
-    def __init__(self, store: QueueStore, companion: Companion) -> None:
+    def __init__(self, store: QueueStore, operation: str, **arguments: object) -> None:
         self._store = store
-        self._companion = companion
+        self._operation = operation
+        self._arguments = arguments
 
     def __getattr__(self, name: str) -> Any:
         member = getattr(self._store, name)
-        if name == self._companion.operation:
-            return partial(member, companion=self._companion)
-        return member
+        return partial(member, **self._arguments) if name == self._operation else member
 
 
 def with_companion(store: QueueStore, companion: Companion | None) -> QueueStore:
     """Return a view of a PostgreSQL store that also runs `companion`, or without one, `store`."""
-    return store if companion is None else CompanionStore(store, companion)
+    if companion is None:
+        return store
+    return _StoreView(store, companion.operation, companion=companion)
+
+
+def for_idle_queue(store: QueueStore) -> QueueStore:
+    """Return a view whose `reserve` shares its call with other idle queues, if the store can."""
+    can_share = getattr(store, "shares_idle_polls", False)
+    return _StoreView(store, "reserve", is_idle=True) if can_share else store

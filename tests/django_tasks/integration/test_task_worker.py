@@ -145,7 +145,7 @@ def test_large_results_travel_with_the_acks(database, name, django_assert_num_qu
 def test_threads_share_the_statement_before_task_finished(database, name, heard, monkeypatch):
     handler, (first, *others) = dispatched(database, name, *range(6))
     saves, batches = handler._maintainer.saves, []
-    save_batch = saves._save_batch
+    save_batch = saves._call_all
 
     def slowly(successes):
         batches.append(len(successes))
@@ -154,7 +154,7 @@ def test_threads_share_the_statement_before_task_finished(database, name, heard,
             until(lambda: len(saves._waiting) == 5)
         return save_batch(successes)
 
-    monkeypatch.setattr(saves, "_save_batch", slowly)
+    monkeypatch.setattr(saves, "_call_all", slowly)
     with ThreadPoolExecutor(5) as threads:
         running = []
         handler(first)

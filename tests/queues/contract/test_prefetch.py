@@ -330,6 +330,32 @@ def test_next_batch_is_reserved_while_one_runs_and_released_at_a_stop(
 
 
 @pytest.mark.slow
+@pytest.mark.sample(2)
+def test_kill_during_a_backlog_repeats_no_more_than_the_limit(
+    made: Callable[..., Queue], tmp_path: Path
+) -> None:
+    q = made(visibility=2)
+    q.publish_many(range(600))
+
+    def work(log: agents.AgentLog) -> None:
+        def handler(message: Delivery) -> None:
+            if message.body == 300:
+                pass_time(0.3)  # for the consumer to reserve all that it may
+                os.kill(os.getpid(), signal.SIGKILL)
+            log.line("done", str(message.body))
+
+        made().run(handler, concurrency=1)
+
+    killed = agents.start(tmp_path / "log", work)
+    assert killed.wait() == -signal.SIGKILL
+
+    done = set(map(int, killed.logged("done")))
+    rest = drained(q, at_least=q.stats().held)
+    assert done | {each.body for each in rest} == set(range(600))
+    assert 1 <= sum(each.attempts == 2 for each in rest) <= 1 + 128
+
+
+@pytest.mark.slow
 @pytest.mark.sample(1)
 def test_unsent_acks_hold_back_further_batches(
     q: Queue, calls: QueueCallLog, monkeypatch: pytest.MonkeyPatch

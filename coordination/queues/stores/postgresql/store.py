@@ -17,6 +17,7 @@ from random import random
 from typing import Any
 
 from coordination.connections import per_test_namespace
+from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db import database, row_waits, testcase
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.row_waits import Subject
@@ -29,7 +30,7 @@ from coordination.connections.postgresql.pool import (
     Value,
 )
 from coordination.connections.statements import Params, Row, first_value
-from coordination.exceptions import CoordinationError, OutcomeUnknown
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.kernel import text_sanitizer
 from coordination.kernel.capacity_holds import ActiveHold
 from coordination.kernel.settings.values import StoreSettings
@@ -49,13 +50,15 @@ from coordination.queues.stores import sql_codec
 from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.expired_leases import log_dead_letters
 from coordination.queues.stores.option_resolution import decode_declaration
-from coordination.queues.stores.postgresql import publish_calls
+from coordination.queues.stores.postgresql import publish_calls, reserve_calls
 from coordination.queues.stores.postgresql.commit_wakeups import wake_after_commit
 from coordination.queues.stores.postgresql.repair import QueueRepair
+from coordination.queues.stores.postgresql.reserve_calls import ReserveParams
 from coordination.queues.stores.protocol import StaleSnapshot
 from coordination.queues.stores.sql_store import MAKE_DUE, MessageTransfer, SqlQueues
 from coordination.runtime import clock
 from coordination.runtime.retry import retry_if_unknown
+from coordination.runtime.shared_calls import SharedCalls
 from coordination.runtime.wakeup import Wakeup, WakeupRegistry
 
 POLL_WITHOUT_LISTEN_MS = 250
@@ -72,11 +75,6 @@ MESSAGES_PER_CLEANUP_SHARE = 10
 CALLS_PER_CLEANUP_MAX = 500
 """A batch that stands for more calls than this is followed by several cleanups."""
 
-RESERVE = """concord_queue_reserve(
-    p_node => %(node)s, p_queue => %(queue)s, p_op => %(op)s, p_kept_ms => %(result_ttl_ms)s,
-    p_count => %(count)s, p_visibility_us => %(visibility_us)s,
-    p_max_attempts => %(max_attempts)s, p_dead => %(dead_letter)s, p_channel => %(channel)s,
-    p_stay_us => %(waiter_ttl_us)s)"""
 SETTLE = """
 SELECT concord_queue_settle(
     p_node => %(node)s, p_queue => %(queue)s, p_op => %(op)s, p_kept_ms => %(result_ttl_ms)s,
@@ -137,6 +135,7 @@ STATS_MANY = "SELECT key, s.* FROM json_each_text($1::json), concord_queue_stats
 class PostgreSQLQueues(SqlQueues):
     """The queues of one PostgreSQL store. `QueueStore` documents the operations."""
 
+    shares_idle_polls = True
     in_json_array = "= ANY (ARRAY(SELECT json_array_elements_text({}::json)))"
 
     def __init__(self, settings: StoreSettings, *, node: str) -> None:
@@ -149,6 +148,7 @@ class PostgreSQLQueues(SqlQueues):
         )
         self._wakeups = WakeupRegistry()
         self._listener = listener.subscribe(settings.using, self._wakeups, can_poll=True)
+        self._idle_polls: dict[str | None, SharedCalls[str, ReserveParams, Row | None]] = {}
         self._repair = QueueRepair(self._rows)
 
     def _publish(
@@ -209,8 +209,10 @@ class PostgreSQLQueues(SqlQueues):
         result_ttl_ms: int,
         deadline_ms: int | None = None,
         companion: Companion | None = None,
+        is_idle: bool = False,
     ) -> ReserveResult:
-        params = {
+        """With `is_idle`, share a statement with the consumers of other idle queues."""
+        params: dict[str, Value] = {
             "node": self._node,
             "queue": queue.name,
             "op": op,
@@ -222,17 +224,17 @@ class PostgreSQLQueues(SqlQueues):
             "channel": self._listener.channel,
             "waiter_ttl_us": waiter_ttl_ms * 1000,
         }
-        columns = "answer, look_us, taken, current_setting('concord.lapsed', true)"
+        function = companion.function if companion else None
         if companion:
-            columns += f", {companion.function}(taken, %(op)s, %(argument)s)"
             params["argument"] = companion.argument
-        sql = f"SELECT {columns} FROM {RESERVE}"  # noqa: S608
-        (row,) = self._rows(sql, params, deadline_ms=deadline_ms)
+        row = self._poll_with_others(function, op, params) if is_idle else None
+        if row is None:
+            (row,) = self._rows(reserve_calls.for_one(function), params, deadline_ms=deadline_ms)
         if row[0] == "undeclared":
             self.save_declaration(queue)
-            (row,) = self._rows(sql, params, deadline_ms=deadline_ms)
+            (row,) = self._rows(reserve_calls.for_one(function), params, deadline_ms=deadline_ms)
         if companion:
-            companion.result = row[-1]
+            companion.result = row[4]
         # In a test's transaction, the setting may be that of an earlier call.
         if row[3] and row[3].startswith(f"{op} "):
             log_dead_letters(queue.name, row[3].removeprefix(op).split())
@@ -243,6 +245,31 @@ class PostgreSQLQueues(SqlQueues):
             messages,
             poll_ms if self._listener.is_receiving else min(poll_ms, POLL_WITHOUT_LISTEN_MS),
         )
+
+    def _poll_with_others(
+        self, companion: str | None, op: str, params: ReserveParams
+    ) -> Row | None:
+        """Return this call's row of a shared statement, or None if it must run by itself."""
+        if testcase.is_open(self._using):
+            return None
+        if (polls := self._idle_polls.get(companion)) is None:
+            polls = SharedCalls(partial(self._poll_all, companion))
+            polls = self._idle_polls.setdefault(companion, polls)
+        return polls.call(op, params)
+
+    def _poll_all(
+        self, companion: str | None, calls: Mapping[str, ReserveParams]
+    ) -> Mapping[str, Row | None]:
+        if len(calls) == 1:
+            ((op, params),) = calls.items()
+            return {op: self._rows(reserve_calls.for_one(companion), params)[0]}
+        try:
+            rows = self._rows(*reserve_calls.for_several(companion, list(calls.values())))
+        except StoreUnavailable as error:
+            if classify(error) is ErrorKind.UNREACHABLE:
+                raise
+            return dict.fromkeys(calls)  # One of the queues may be the cause.
+        return {row[5]: row for row in rows}
 
     def recover_reserve(
         self, queue: Declaration, *, op: str, deadline_ms: int | None = None

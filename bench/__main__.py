@@ -37,6 +37,7 @@ PARTS = {
     "postgresql": postgresql.measure,
     "requests": postgresql.measure_requests,
     "fan-out": postgresql.measure_fan_out,
+    "job-shapes": postgresql.measure_shapes,
     "network": postgresql.measure_network,
     "transaction-ratios": transactions.measure_ratios,
     "lock-ratios": locks.measure_ratios,

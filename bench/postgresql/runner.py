@@ -14,8 +14,8 @@ from bench.harness.ratio_table import Pairing, RatioTable, duration_s
 from bench.harness.report import Report
 from bench.locks.ratios import POSTGRESQL, add_lock_rows
 from bench.servers import bench_servers
-from bench.tasks.deployment import Deployment
-from bench.tasks.products import CONCORD, FLOOR, GROUP, PROCRASTINATE
+from bench.tasks.deployment import Deployment, JobShape
+from bench.tasks.products import CONCORD, FLOOR, GROUP, PGQUEUER, PROCRASTINATE
 from bench.tasks.runner import median_table, take_turns
 
 JOB_NOTES = """
@@ -31,11 +31,15 @@ FAN_OUT_NOTES = """
 One call in atomic() enqueues 2,000 empty jobs: enqueue_many(), or Procrastinate's batch_defer().
 A worker then runs four at a time. A group has drained once its final step is enqueued.
 """
+SHAPE_NOTES = """
+One worker drains a backlog. pgqueuer runs the same function. It stores no return values, so its job
+inserts a result by hand, and it has no signals. Its async jobs share one event loop.
+"""
 NETWORK_NOTES = """
 A proxy delays all that PostgreSQL sends by 1 ms, so that SELECT 1 takes {round_trip_ms:.2f} ms.
 Jobs and locks are measured as in the parts `postgresql` and `lock-ratios`, with {backlog} jobs.
 """
-PACKAGES = ("Django", "django-tasks", "procrastinate", "django-pglock", "psycopg")
+PACKAGES = ("Django", "django-tasks", "procrastinate", "pgqueuer", "django-pglock", "psycopg")
 DELAY_S = 0.001
 DISTANT_BACKLOG = 300
 
@@ -57,6 +61,14 @@ SLOW_JOBS = {
 BATCHES = {
     "enqueue": _task(label="`enqueue_many()`", floor=None, is_rate=True),
     "drain": Pairing(label="running parts with `then`", case=GROUP, peer=CONCORD, is_rate=True),
+}
+SHAPES = {
+    "empty jobs": JobShape(backlog=5_000),
+    "results of 10 kB, in rows": JobShape(backlog=800, result_rows=140),
+    "async jobs": JobShape(is_async=True),
+    "a receiver of `task_finished`": JobShape(has_receiver=True),
+    "50 queues": JobShape(backlog=5_000, queues=50),
+    "64 threads, waits of 20 ms": JobShape(threads=64, wait_s=0.02),
 }
 
 
@@ -86,6 +98,18 @@ def measure_fan_out(report: Report, *, seconds: float, broker: str) -> None:
         report.begin(FAN_OUT_NOTES, describe_machine(PACKAGES))
         jobs = JobComparison(report, servers.environment["DATABASE_URL"], seconds, "loopback")
         jobs.run("many jobs at once", Deployment.run_batch, BATCHES)
+        report.add(jobs.ratios)
+
+
+def measure_shapes(report: Report, *, seconds: float, broker: str) -> None:
+    """Measure each of `SHAPES` for its share of `seconds`. `broker` is not used."""
+    with bench_servers(broker) as servers:
+        report.begin(SHAPE_NOTES, describe_machine(PACKAGES))
+        url = servers.environment["DATABASE_URL"]
+        jobs = JobComparison(report, url, seconds / len(SHAPES), "loopback")
+        for label, shape in SHAPES.items():
+            row = Pairing(label=label, case=CONCORD, peer=PGQUEUER, is_rate=True)
+            jobs.run(label, partial(Deployment.run_batch, shape=shape), {"drain": row})
         report.add(jobs.ratios)
 
 

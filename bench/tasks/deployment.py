@@ -1,5 +1,6 @@
 """One product's database and processes, and the workloads that they run."""
 
+import json
 import os
 import statistics
 import subprocess
@@ -8,6 +9,7 @@ import time
 from array import array
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import asdict, dataclass
 from pathlib import Path
 
 import psycopg
@@ -25,6 +27,21 @@ SLOW_JOBS = 300
 SLOW_JOB_S = 0.03
 REQUESTS = 100
 TIMEOUT_S = 120
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobShape:
+    """How the jobs of a backlog differ from empty ones."""
+
+    backlog: int = BATCH
+    result_rows: int = 0
+    """The number of small dicts that each job returns."""
+    is_async: bool = False
+    has_receiver: bool = False
+    """Whether the project listens to `task_finished`."""
+    queues: int = 1
+    threads: int = 4
+    wait_s: float = 0
 
 
 class Deployment:
@@ -46,6 +63,7 @@ class Deployment:
         self._run(self._product.install)
         with psycopg.connect(self._url, autocommit=True) as database:
             database.execute("CREATE TABLE effects (sent_at float8)")
+            database.execute("CREATE TABLE results (id int8 PRIMARY KEY, value jsonb)")
 
     def run_empty_jobs(self, backlog: int = BACKLOG) -> Figures:
         """Fill the queue, drain it, and then send single jobs. Raises CaseFailed."""
@@ -63,16 +81,18 @@ class Deployment:
         latency_ms = 1000 * statistics.median(delays[backlog:])
         return {"enqueue": enqueue, "drain": backlog / drain_s, "latency": latency_ms}
 
-    def run_batch(self) -> Figures:
+    def run_batch(self, shape: JobShape | None = None) -> Figures:
         """Enqueue many jobs with one call, and drain the queue. Raises CaseFailed."""
         self._log.write_bytes(b"")
-        self._enqueued += BATCH + 1
-        enqueue = float(self._run(f"bench.tasks.project.batch_producer {BATCH}"))
+        shape = shape or JobShape()
+        self._environment["BENCH_SHAPE"] = json.dumps(asdict(shape))
+        self._enqueued += shape.backlog + 1
+        enqueue = float(self._run(f"bench.tasks.project.batch_producer {shape.backlog}"))
         with psycopg.connect(self._url, autocommit=True) as database:
             database.execute("ANALYZE")
-            with self._worker():
-                drain_s = self._await_jobs(database, BATCH + 1) - self._read()[1]
-        return {"enqueue": enqueue, "drain": BATCH / drain_s}
+            with self._worker(shape.wait_s, f"--concurrency={shape.threads}"):
+                drain_s = self._await_jobs(database, shape.backlog + 1) - self._read()[1]
+        return {"enqueue": enqueue, "drain": shape.backlog / drain_s}
 
     def run_slow_jobs(self, server_pid: int) -> Figures:
         """Fill the queue with jobs that sleep, and drain it. Raises CaseFailed."""
@@ -121,8 +141,8 @@ class Deployment:
         return done.stdout
 
     @contextmanager
-    def _worker(self, job_s: float = 0) -> Iterator[None]:
-        arguments = [sys.executable, "-m", *self._product.worker.split()]
+    def _worker(self, job_s: float = 0, *options: str) -> Iterator[None]:
+        arguments = [sys.executable, "-m", *self._product.worker.split(), *options]
         environment = self._environment | {"BENCH_JOB_S": str(job_s)}
         with subprocess.Popen(arguments, env=environment, stdout=subprocess.DEVNULL) as worker:
             try:

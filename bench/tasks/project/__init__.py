@@ -3,11 +3,20 @@
 A job's module defines `enqueue(sent_at)`. The job passes that time to `record`.
 """
 
+import json
 import os
 import time
 from array import array
 
 JOB_S = float(os.environ.get("BENCH_JOB_S", "0"))
+SHAPE = json.loads(os.environ.get("BENCH_SHAPE", "{}"))
+"""The fields of a `JobShape`."""
+QUEUES = ["default", *(f"q{number}" for number in range(1, SHAPE.get("queues", 1)))]
+THREADS = SHAPE.get("threads", 4)
+RESULT = [
+    {"id": number, "sku": f"{number * 7919:016x}", "price": number / 4, "paid": True}
+    for number in range(SHAPE.get("result_rows", 0))
+]
 
 
 def record(sent_at: float) -> None:

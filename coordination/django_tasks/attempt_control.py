@@ -9,6 +9,7 @@ from typing import Any
 
 from asgiref.sync import iscoroutinefunction
 
+from coordination import conf
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.lifecycle import reconnect_after
@@ -28,6 +29,8 @@ from coordination.security.quoted_secrets import attach
 
 logger = logging.getLogger(__name__)
 
+_is_async = conf.cached(iscoroutinefunction)
+
 
 def start_timeout(attempt: HandlerAttempt, task: Task[..., Any]) -> None:
     """Start the task's own timeout, or else its queue's."""
@@ -42,7 +45,7 @@ def call_task(attempt: HandlerAttempt, task: Task[..., Any], /, *args: Any, **kw
     interruption = attempt.interruption
     try:
         with reporting_to(attempt):
-            if iscoroutinefunction(task.func):
+            if _is_async(task.func):
                 value = interruption.call_async(partial(task.acall, *args, **kwargs))
             else:
                 value = interruption.call(partial(task.call, *args, **kwargs))

@@ -27,6 +27,7 @@ from coordination.django_tasks.framework import (
     BaseTaskBackend,
     Task,
     TaskResult,
+    is_heard,
     task_backends,
     task_enqueued,
 )
@@ -115,7 +116,8 @@ class QueueBackend(BaseTaskBackend):
             found = self.publisher.join_or_enqueue(result.id, {**call, UNIQUE: digest})
             if found.id != result.id:
                 return cast("TaskResult[P, T]", results.joined_result(found.id, found.call))
-        task_enqueued.send_robust(sender=type(self), task_result=result)
+        if is_heard(task_enqueued):
+            task_enqueued.send_robust(sender=type(self), task_result=result)
         return result
 
     def publish_again(self, message_id: str, call: TaskCall) -> None:

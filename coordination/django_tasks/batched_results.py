@@ -89,7 +89,8 @@ class BatchSuccess(NamedTuple):
 
 def insertion(id_: str, call: TaskCall) -> Companion:
     """Return the call that inserts a new task's row together with its message."""
-    stored = converted_call(id_, call, with_current_key)
+    # In clear, the row's call is the message's body, which the statement has already.
+    stored = converted_call(id_, call, with_current_key) if current_key_id() else None
     row = [id_, stored, _text(enqueued_at(call)), _text(first_prune_at(call))]
     # The row can stand in for the saved result of the publish only while it cannot be pruned.
     outlasts_retries = conf.current().history_ms >= RESULT_TTL_MS
@@ -98,6 +99,7 @@ def insertion(id_: str, call: TaskCall) -> Companion:
         "concord_task_insert",
         json.dumps(row),
         append_function="concord_task_enqueue" if outlasts_retries else None,
+        body_index=None if stored else 1,
     )
 
 

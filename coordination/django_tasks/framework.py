@@ -66,6 +66,7 @@ __all__ = [
     "TaskResultStatus",
     "has_own_receivers",
     "is_heard",
+    "is_logged",
     "normalize_json",
     "task",
     "task_backends",
@@ -80,7 +81,13 @@ _framework_logger = logging.getLogger(Task.__module__.rpartition(".")[0])
 
 def is_heard(signal: Signal) -> bool:
     """Return whether sending the signal for a task that has not failed would have any effect."""
-    return _framework_logger.isEnabledFor(logging.INFO) or has_own_receivers(signal)
+    return is_logged(signal) or has_own_receivers(signal)
+
+
+def is_logged(signal: Signal) -> bool:
+    """Return whether the framework logs the signal for a task that has not failed."""
+    level = logging.DEBUG if signal is task_enqueued else logging.INFO
+    return _framework_logger.isEnabledFor(level)
 
 
 def has_own_receivers(signal: Signal) -> bool:

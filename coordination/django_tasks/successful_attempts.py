@@ -12,7 +12,7 @@ from coordination.django_tasks.framework import (
     InvalidTask,
     TaskResult,
     has_own_receivers,
-    is_heard,
+    is_logged,
     task_finished,
 )
 from coordination.django_tasks.message_body import task_of
@@ -41,7 +41,7 @@ def succeed(
         assert result is not None
         now = timezone.now()
         state.success = batched_results.success_of(row, now)
-        if is_heard(task_finished):
+        if is_logged(task_finished):
             results.mark_successful(row, now)
             results.copy_outcome(row, result)
             recorder.announce(result)

@@ -19,7 +19,10 @@ from coordination.exceptions import StoreUnavailable
 
 def is_open(using: str) -> bool:
     """Return whether this thread's connection is inside the transaction of a `TestCase`."""
-    return wraps(connections[using])
+    # Not `connections[using]`: a worker thread would have to check that object after every task.
+    return any(
+        each.alias == using and wraps(each) for each in connections.all(initialized_only=True)
+    )
 
 
 def wraps(connection: BaseDatabaseWrapper) -> bool:

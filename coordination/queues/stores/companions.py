@@ -25,6 +25,8 @@ class Companion:
     """Replaces `concord_queue_append` and `function` in the usual publish. It takes the arguments
     of the first, and `argument` as `p_row`. It must itself recognize a retry for `RESULT_TTL_MS`.
     """
+    body_index: int | None = None
+    """Where the server puts the body of the one published message into `argument`, an array."""
     result: str | None = None
     """What the function returned after a publish or a reserve."""
 

@@ -80,9 +80,10 @@ def append(
         "event": json.dumps(event),
     }
     if companion and companion.append_function:
-        sql = f"SELECT {companion.append_function}({APPEND_ARGUMENTS}, p_row => %(argument)s)"
+        row = _argument(companion, body="body")
+        sql = f"SELECT {companion.append_function}({APPEND_ARGUMENTS}, p_row => {row})"
         return [Statement(sql, params | {"result_ttl_ms": 0, "argument": companion.argument})]
-    return [_select(APPEND, params, companion)]
+    return [_select(APPEND, params, companion, body="body")]
 
 
 def publish(  # noqa: PLR0913
@@ -111,11 +112,20 @@ def publish(  # noqa: PLR0913
         "wait_ms": wait_ms,
     }
     setup = [Statement(FIRST_USE, (op,))] if joined and not suffix else []
-    return [*setup, _select(PUBLISH, params, companion)]
+    return [*setup, _select(PUBLISH, params, companion, body="bodies")]
 
 
-def _select(call: str, params: Mapping[str, Any], companion: Companion | None) -> Statement:
+def _select(
+    call: str, params: Mapping[str, Any], companion: Companion | None, *, body: str
+) -> Statement:
     if companion is None:
         return Statement(f"SELECT {call}", params)
-    sql = f"SELECT {companion.function}({call}, %(argument)s)"
+    sql = f"SELECT {companion.function}({call}, {_argument(companion, body=body)})"
     return Statement(sql, {**params, "argument": companion.argument})
+
+
+def _argument(companion: Companion, *, body: str) -> str:
+    """Return the SQL for a companion's argument. `body` names the parameter of the body."""
+    if companion.body_index is None:
+        return "%(argument)s"
+    return f"jsonb_set(%(argument)s, '{{{companion.body_index}}}', %({body})s::text::jsonb)"

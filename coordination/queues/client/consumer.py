@@ -47,7 +47,7 @@ from coordination.queues.client.prefetch_buffer import STOP_CHECK_S, PrefetchBuf
 from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.client.reservation import Reservation, ReservedBatch
 from coordination.queues.core import prefetch_rules
-from coordination.queues.core.prefetch_rules import HOLD_S
+from coordination.queues.core.prefetch_rules import BRIEF_CREDIT, HOLD_S
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import POSTPONE_MS, Declaration
 from coordination.queues.inbox.retention import InboxRetention
@@ -151,7 +151,8 @@ class QueueConsumer:
         self._prefetch = 0
         self._has_backlog = False
         """Whether the latest batch was full, so that the next may be reserved while it runs."""
-        self._has_brief_handlers = False
+        self._credit = 3 * BRIEF_CREDIT
+        """See `next_credit`."""
         self._peak_prefetch = 0
         """The largest prefetch since the store last requeued what it had fetched ahead."""
         self._op = op_ids.new()
@@ -212,8 +213,8 @@ class QueueConsumer:
             attempts = [HandlerAttempt(delivery) for delivery in deliveries]
             if attempts := self._admit(attempts, is_ahead=idle_workers == 0):
                 self._dispatch(attempts, max(idle_workers, buffer.demand()))
-            if not self._has_brief_handlers:
-                turns.give_back(self)  # they mostly wait, and so leave the interpreter to others
+            if self._credit < BRIEF_CREDIT:
+                turns.give_back(self)  # handlers that mostly wait leave the interpreter to others
 
     def _back_off(self, error: Exception, failures: int) -> None:
         if failures % WARN_EVERY == 1:
@@ -273,7 +274,8 @@ class QueueConsumer:
 
     def _reserve(self, idle_workers: int) -> list[Delivery]:
         queue = self._queue
-        if self._has_backlog and self._prefetch and self.is_gated:
+        is_fast = self._prefetch > 0 or self._credit >= BRIEF_CREDIT
+        if self._has_backlog and is_fast and self.is_gated:
             turns.take(self, self._stop)
         self._has_backlog = False
         declared = self._declared = self._workers.declared = queue.declared
@@ -331,8 +333,7 @@ class QueueConsumer:
 
     def _adapt_prefetch(self) -> None:
         timings = self._buffer.take_timings()
-        if timings.calls:
-            self._has_brief_handlers = prefetch_rules.are_brief(timings)
+        self._credit = prefetch_rules.next_credit(self._credit, timings)
         limit = prefetch_rules.prefetch_limit(
             self._declared, body_bytes_max=conf.current().queues.body_bytes_max
         )

@@ -17,6 +17,8 @@ HOLD_S = 0.1
 """The seconds for which a message may wait in the consumer for its handler, or for its ack."""
 SHARED_ACK_S = 0.005
 """The seconds for which a thread may wait for the rest of its batch, to ack all in one call."""
+BRIEF_CREDIT = 20
+"""The credit from which a consumer keeps its turn until its batch has started."""
 ACK_BYTES_MAX = 2 * 1024 * 1024
 """How much data, such as tasks' results, may travel with the acks of one call."""
 
@@ -66,8 +68,18 @@ def next_prefetch(previous: int, timings: HandlerTimings, *, limit: int) -> int:
     return int(allowed_s / timings.elapsed_s)
 
 
-def are_brief(timings: HandlerTimings) -> bool:
-    """Return whether the handlers are so short that they cannot have waited for much."""
+def next_credit(credit: int, timings: HandlerTimings) -> int:
+    """Return the evidence that a queue's handlers keep the interpreter busy, and seldom wait.
+
+    Each brief call adds one, and each slow batch costs `BRIEF_CREDIT`. One slow batch must not
+    settle it, because an overloaded process makes all handlers look slow.
+    """
+    if _are_brief(timings) or not timings.calls:
+        return min(credit + timings.calls, 8 * BRIEF_CREDIT)
+    return max(0, credit - BRIEF_CREDIT)
+
+
+def _are_brief(timings: HandlerTimings) -> bool:
     return timings.total_s < SHARED_ACK_S * timings.calls
 
 
@@ -76,7 +88,7 @@ def shared_ack_wait_s(timings: HandlerTimings) -> float:
 
     Slower handlers would not finish in that time, so their threads do not wait.
     """
-    return SHARED_ACK_S if are_brief(timings) else 0.0
+    return SHARED_ACK_S if _are_brief(timings) else 0.0
 
 
 def ack_batches[M](messages: Iterable[M], size_of: Callable[[M], int]) -> Iterator[list[M]]:

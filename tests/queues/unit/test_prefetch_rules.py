@@ -4,11 +4,13 @@ import pytest
 
 from coordination.queues.core.prefetch_rules import (
     ACK_BYTES_MAX,
+    BRIEF_CREDIT,
     SHARED_ACK_S,
     HandlerTimings,
     ack_batches,
     batch_size,
     has_collapsed,
+    next_credit,
     next_prefetch,
     prefetch_limit,
     shared_ack_wait_s,
@@ -104,3 +106,15 @@ def test_acks_are_split_by_their_count_and_by_the_size_of_their_data():
 
     assert list(ack_batches(sizes, int)) == [[half, half], [1], [3 * half], [0]]
     assert list(map(len, ack_batches([0] * 1_001, int))) == [1_000, 1]
+
+
+def test_handlers_count_as_brief_through_a_stall_but_not_if_half_of_them_wait():
+    def credit_after(*batches):
+        credit = 3 * BRIEF_CREDIT
+        for calls, each_s in batches:
+            credit = next_credit(credit, HandlerTimings(calls, calls * each_s))
+        return credit
+
+    assert credit_after(*[(64, 0.001)] * 3, *[(4, 0.5)] * 4) >= BRIEF_CREDIT
+    assert credit_after(*[(1, 0.001), (1, 0.3)] * 4) < BRIEF_CREDIT
+    assert credit_after(*[(64, 0.001)] * 1_000, *[(4, 0.5)] * 8) == 0

@@ -15,7 +15,9 @@ from coordination.django_tasks.batch_state import BatchState, batch_state, is_st
 from coordination.django_tasks.batched_results import BatchStart
 from coordination.django_tasks.database_retry import persist
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
-from coordination.django_tasks.message_body import is_part
+from coordination.django_tasks.message_body import is_call, is_part
+from coordination.django_tasks.unique import batched_keys
+from coordination.django_tasks.unique.keys import digest_of
 from coordination.django_tasks.unsuccessful_attempts import TaskFailure, UnsuccessfulAttempt
 from coordination.exceptions import CoordinationError
 from coordination.queues.api import Delivery
@@ -29,6 +31,18 @@ from coordination.queues.stores.protocol import QueueStore
 from coordination.security.project_identity import HEADER, own_identity
 
 logger = logging.getLogger(__name__)
+
+
+def _own_first_attempts(deliveries: Sequence[Delivery]) -> list[Delivery]:
+    firsts = [each for each in deliveries if each.attempts == 1]
+    own = own_identity().text() if firsts else None
+    return [each for each in firsts if each.headers.get(HEADER) == own]
+
+
+def _has_key(delivery: Delivery) -> bool:
+    """Return whether the message is a unique task's first, as only that one can be joined."""
+    is_unique = is_call(delivery.body) and digest_of(delivery.body) is not None
+    return is_unique and original_of(delivery.id) == delivery.id
 
 
 class BatchHooks(Handler):
@@ -71,14 +85,18 @@ class BatchHooks(Handler):
             return
         started = batched_results.started_by(companion) if companion else {}
         unstarted = [delivery for delivery in deliveries if delivery.id not in started]
-        if unstarted:
-            prefetched = [] if idle_workers is None else deliveries[idle_workers:]
-            try:
-                started |= self._start_separately(unstarted, prefetched)
-            except Exception as error:  # noqa: BLE001 - each task then marks its own row
-                logger.warning("Could not mark %s tasks as running: %s", len(unstarted), error)
+        keyless: set[str] = set()
+        prefetched = [] if idle_workers is None else deliveries[idle_workers:]
+        try:
+            if firsts := _own_first_attempts(unstarted):
+                unique = [each.id for each in firsts if _has_key(each)]
+                keyless = batched_keys.delete_free(unique, using=self._using)
+                started |= self._start_separately(firsts, prefetched, keyless)
+        except Exception as error:  # noqa: BLE001 - each task then marks its own row
+            logger.warning("Could not mark %s tasks as running: %s", len(unstarted), error)
         for attempt in attempts:
-            attempt.attachment = BatchState(started.get(attempt.delivery.id))
+            id_ = attempt.delivery.id
+            attempt.attachment = BatchState(started.get(id_), has_lost_key=id_ in keyless)
 
     def before_settle(
         self, attempts: Sequence[HandlerAttempt], outcomes: Sequence[Settlement]
@@ -87,6 +105,7 @@ class BatchHooks(Handler):
         successes = {}
         releases = {}
         free_runs = {}
+        keyless = {}
         for attempt, outcome in zip(attempts, outcomes, strict=True):
             delivery = attempt.delivery
             state = batch_state(attempt)
@@ -97,6 +116,9 @@ class BatchHooks(Handler):
                 releases[original_of(delivery.id)] = delivery.receipt
                 if state is not None and state.free_run is not None:
                     free_runs[original_of(delivery.id)] = state.free_run
+                if state is not None and state.has_lost_key:
+                    keyless[delivery.id] = delivery.body
+        batched_keys.restore(keyless, using=self._using)
         if not (successes or releases):
             return None
         call = batched_results.finish_with_settle(successes, releases, free_runs)
@@ -138,20 +160,19 @@ class BatchHooks(Handler):
         return self._is_batched and store.database == self._using
 
     def _start_separately(
-        self, deliveries: Sequence[Delivery], prefetched: Sequence[Delivery]
+        self, deliveries: Sequence[Delivery], prefetched: Sequence[Delivery], keyless: set[str]
     ) -> dict[str, BatchStart]:
-        """Mark this project's first attempts as running, with one statement."""
-        own = own_identity().text()
-        receipts = {
-            delivery.id: delivery.receipt
-            for delivery in deliveries
-            if delivery.attempts == 1 and delivery.headers.get(HEADER) == own
-        }
-        if not receipts:
-            return {}
-        is_last = is_last_attempt(deliveries[0].queue.declared, 1)
-        ids = [delivery.id for delivery in prefetched]
-        return batched_results.start(receipts, is_last=is_last, using=self._using, prefetched=ids)
+        """Mark tasks as running with one statement. Return those that may start."""
+        started = batched_results.start(
+            {delivery.id: delivery.receipt for delivery in deliveries},
+            is_last=is_last_attempt(deliveries[0].queue.declared, 1),
+            using=self._using,
+            prefetched=[delivery.id for delivery in prefetched],
+            keyless=keyless,
+        )
+        # A key can appear in between, as when a worker that has lost the message postpones it.
+        held = keyless - batched_keys.delete_free(keyless, using=self._using)
+        return {id_: start for id_, start in started.items() if id_ not in held}
 
     def _finish_alone(self, attempt: HandlerAttempt, outcome: Settlement) -> Settlement:
         """Write one row of a batch that the database has refused. Return the message's outcome."""

@@ -12,6 +12,8 @@ class BatchState:
     """The `attachment` of a task's attempt."""
 
     started: BatchStart | None = None
+    has_lost_key: bool = False
+    """Whether the batch has deleted the key of this unique task."""
     success: BatchSuccess | None = None
     free_run: FreeRun | None = None
 

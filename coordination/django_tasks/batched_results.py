@@ -6,7 +6,7 @@ the queue's own statement. `functions.sql` describes the functions.
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
@@ -129,12 +129,20 @@ def started_by(companion: Companion) -> dict[str, BatchStart]:
 
 
 def start(
-    receipts: Mapping[str, str], *, is_last: bool, using: str, prefetched: Sequence[str] = ()
+    receipts: Mapping[str, str],
+    *,
+    is_last: bool,
+    using: str,
+    prefetched: Sequence[str] = (),
+    keyless: Collection[str] = (),
 ) -> dict[str, BatchStart]:
-    """Mark those tasks as running that have never started. Both mappings have task ids as keys."""
-    attempt = _first_attempt(is_last=is_last) | {"prefetched": prefetched}
+    """Mark those tasks as running that have never started. Both mappings have task ids as keys.
+
+    A unique task must be among `keyless`, whose keys the caller has deleted.
+    """
+    attempt = _first_attempt(is_last=is_last) | {"prefetched": prefetched, "keyless": list(keyless)}
     params = (json.dumps(receipts), json.dumps(attempt))
-    ids = _pool(using).value(_START, params, deadline_ms=DEADLINE_MS)
+    ids = results_pool(using).value(_START, params, deadline_ms=DEADLINE_MS)
     return _starts(ids, attempt)
 
 
@@ -162,32 +170,34 @@ def finish_with_settle(
 def succeed(successes: Mapping[str, BatchSuccess], *, using: str) -> dict[str, bool]:
     """Record successes before their acks. Return for each task whether this was its first."""
     outcomes = finish_with_settle(successes, {}).argument
-    ids = _pool(using).value(_SUCCEED, [outcomes], deadline_ms=DEADLINE_MS)
+    ids = results_pool(using).value(_SUCCEED, [outcomes], deadline_ms=DEADLINE_MS)
     first = set(json.loads(ids or "[]"))
     return {id_: id_ in first for id_ in successes}
 
 
 def finish_separately(call: Companion, *, using: str) -> None:
     """Run a call from `finish_with_settle` by itself, because the queue is in another store."""
-    _pool(using).rows(f"SELECT {call.function}(%s)", [call.argument], deadline_ms=DEADLINE_MS)
+    results_pool(using).rows(
+        f"SELECT {call.function}(%s)", [call.argument], deadline_ms=DEADLINE_MS
+    )
 
 
 def save_value(row: TaskRow, *, using: str) -> bool:
     """Commit a running task's value through the pool. Return False if it is superseded."""
     params = (json.dumps(converted(row, "value", with_current_key)), row.pk, row.receipt)
-    return bool(_pool(using).rows(_SAVE_VALUE, params, deadline_ms=DEADLINE_MS))
+    return bool(results_pool(using).rows(_SAVE_VALUE, params, deadline_ms=DEADLINE_MS))
 
 
 def renew_heartbeats(receipts: Mapping[str, str], *, using: str) -> None:
     """Like `results.renew_heartbeats`, on a connection of the pool."""
     params = {"receipts": json.dumps(receipts), "timeout_s": HEARTBEAT_TIMEOUT.total_seconds()}
-    _pool(using).rows(_RENEW_HEARTBEATS, params, deadline_ms=DEADLINE_MS, urgent=True)
+    results_pool(using).rows(_RENEW_HEARTBEATS, params, deadline_ms=DEADLINE_MS, urgent=True)
 
 
 def prune(*, using: str, at_most: int) -> int:
     """Like `results.prune`, on a connection of the pool."""
     params = (_text(datetime.now(UTC)), at_most)
-    return len(_pool(using).rows(_PRUNE, params, deadline_ms=DEADLINE_MS))
+    return len(results_pool(using).rows(_PRUNE, params, deadline_ms=DEADLINE_MS))
 
 
 def _first_attempt(*, is_last: bool) -> dict[str, Any]:
@@ -209,5 +219,6 @@ def _text(at: datetime) -> str:
 
 
 @conf.cached
-def _pool(using: str) -> PostgreSQLPool:
+def results_pool(using: str) -> PostgreSQLPool:
+    """Return the access to Concord's own connections to a database of results."""
     return PostgreSQLPool(using, store=using, rarely_blocks=True)

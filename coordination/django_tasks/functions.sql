@@ -10,11 +10,12 @@
 
 -- Mark those tasks as running that were never started, stopped or retried. Returns their ids, one
 -- on each line. The worker starts any other task by itself, also one whose row is locked, and a
--- unique one, which a caller may hold.
+-- unique one that a caller may hold.
 --
 --   p_receipts  {task id: receipt}
---   p_attempt   {worker, is_last, at, timeout_s, prefetched}. A task may have been enqueued since the
---               time `at`. `prefetched` has the ids of the tasks for which no thread is idle.
+--   p_attempt   {worker, is_last, at, timeout_s, prefetched, keyless}. A task may have been enqueued
+--               since the time `at`. `prefetched` has the ids of the tasks for which no thread is
+--               idle, and `keyless` those of the unique tasks whose keys were just deleted.
 CREATE OR REPLACE FUNCTION concord_task_start(p_receipts jsonb, p_attempt jsonb)
 RETURNS text LANGUAGE plpgsql
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
@@ -36,7 +37,8 @@ BEGIN
             SELECT f.ctid FROM concord_task f
             WHERE f.id = ANY (ARRAY(SELECT jsonb_object_keys(p_receipts)))
                 AND (f.status = 'READY' AND f.started_at IS NULL AND f.retries = 0
-                        AND f.stop_request IS NULL AND NOT f.call ? 'unique'
+                        AND f.stop_request IS NULL
+                        AND (NOT f.call ? 'unique' OR p_attempt -> 'keyless' ? f.id)
                     OR f.status = 'RUNNING' AND f.receipt = p_receipts ->> f.id)
             FOR UPDATE SKIP LOCKED))
         RETURNING t.id)

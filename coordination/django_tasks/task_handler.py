@@ -57,7 +57,11 @@ from coordination.django_tasks.options import NO_OPTIONS, TaskOptions, options_o
 from coordination.django_tasks.ownership import foreign_sender
 from coordination.django_tasks.policy import attempt_limit, merge
 from coordination.django_tasks.tables import TaskRow
-from coordination.django_tasks.unique.starting import error_if_remote, postpone_if_held
+from coordination.django_tasks.unique.starting import (
+    error_if_remote,
+    postpone_if_held,
+    prune_keys_if_due,
+)
 from coordination.django_tasks.unsuccessful_attempts import (
     TaskFailure,
     UnsuccessfulAttempt,
@@ -179,6 +183,8 @@ class TaskHandler(BatchHooks):
         state = batch_state(attempt)
         is_last = is_last_attempt(delivery.queue.declared, delivery.attempts)
         if state is not None and state.started is not None and _is_recent(state.started):
+            if state.has_lost_key:
+                prune_keys_if_due(self._using)
             row = results.new_row(delivery.id, delivery.body)
             at, worker = state.started
             at = max(at, row.enqueued_at)

@@ -125,7 +125,7 @@ class UnsuccessfulAttempt:
             state.free_run = free_run  # `before_settle` writes the row
         else:
             self._recorder.postpone(row, free_run)
-            reopen_if_unstarted(row, using=self._using)  # no batch starts a unique task
+            reopen_if_unstarted(row, using=self._using)
 
     def _record_commit(self, failure: TaskFailure) -> Settlement:
         if failure.has_run:

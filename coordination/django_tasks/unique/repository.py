@@ -115,8 +115,7 @@ class KeyRepository:
             sql = f"INSERT IGNORE INTO {_VALUES}"
         else:
             sql = f"INSERT INTO {_VALUES} ON CONFLICT DO NOTHING"
-        expires_ms = round(results.first_prune_at(call).timestamp() * 1000)
-        self._run(Statement(sql, (task_id, call[UNIQUE], *urgency_of(call), expires_ms)))
+        self._run(Statement(sql, key_columns(task_id, call)))
 
     def make_due(self, task_id: str, now_ms: int) -> None:
         """Let a task stand in for callers that ask for one now, and no longer for later ones."""
@@ -164,6 +163,12 @@ class KeyRepository:
             for statement in statements:
                 cursor.execute(statement.sql, statement.params)
             return list(cursor.fetchall()) if cursor.description else []
+
+
+def key_columns(task_id: str, call: TaskCall) -> tuple[str | int, ...]:
+    """Return a task's row of `concord_task_key`."""
+    expires_ms = round(results.first_prune_at(call).timestamp() * 1000)
+    return task_id, call[UNIQUE], *urgency_of(call), expires_ms
 
 
 def _candidate(row: Row, *, has_messages: bool) -> Candidate:

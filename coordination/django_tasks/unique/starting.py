@@ -35,7 +35,9 @@ def postpone_if_held(attempt: HandlerAttempt, *, using: str) -> bool:
     delivery = attempt.delivery
     if UNIQUE not in delivery.body:
         return False
-    is_free = retry_during_outage(partial(_close, original_of(delivery.id), using), using=using)
+    prune_keys_if_due(using)
+    close = partial(KeyRepository(using).delete_or_close, original_of(delivery.id))
+    is_free = retry_during_outage(close, using=using)
     if not is_free:
         # With a reason, the release would be logged as a fault and count towards a stall.
         attempt.postpone("", delay_ms=HELD_DELAY_MS)
@@ -64,11 +66,10 @@ def error_if_remote(row: TaskRow) -> InvalidTask | None:
     )
 
 
-def _close(task_id: str, using: str) -> bool:
-    keys = KeyRepository(using)
+def prune_keys_if_due(using: str) -> None:
+    """Delete a batch of expired keys, once in `PRUNE_INTERVAL_S` unless more are left."""
     now = clock.monotonic()
     if now >= _next_prune_at.get(using, now):
         _next_prune_at[using] = now + PRUNE_INTERVAL_S
-        if keys.prune():
+        if retry_during_outage(KeyRepository(using).prune, using=using):
             _next_prune_at[using] = now
-    return keys.delete_or_close(task_id)

@@ -1,5 +1,6 @@
 """A unique task is joined while it waits, and never misses a caller's change."""
 
+import math
 import os
 import random
 import signal
@@ -16,13 +17,17 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from coordination import distributed_atomic
-from coordination.django_tasks import cancel, results, stop
+from coordination.django_tasks import batched_results, cancel, results, stop
 from coordination.django_tasks.framework import task_enqueued
+from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import UNIQUE
 from coordination.django_tasks.tables import TaskKey, TaskRow
-from coordination.django_tasks.unique import enqueuing, starting
+from coordination.django_tasks.task_handler import TaskHandler
+from coordination.django_tasks.unique import batched_keys, enqueuing, starting
 from coordination.django_tasks.unique.repository import KeyRepository
 from coordination.exceptions import InvalidName, OutcomeUnknown, QueuePaused
+from coordination.queues.client.attempt import HandlerAttempt
+from coordination.queues.core.types import SettleAction, Settlement
 from coordination.queues.outbox import relay
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.testing.queue_sandbox import sandbox
@@ -359,11 +364,17 @@ def test_cancelled_or_purged_task_is_not_joined(every_store, name, index, end):
 
 
 @pytest.mark.guarantee(name="unique-tasks")
-def test_key_that_appears_during_the_start_holds_the_task(database, name, index, monkeypatch):
+@pytest.mark.parametrize("is_batched", [True, False])
+def test_key_that_appears_during_the_start_holds_the_task(
+    database, name, index, monkeypatch, is_batched
+):
     first = index("a")
     is_joined = threading.Event()
     has_tried = threading.Event()
-    start_attempt = results.start_attempt
+    start = (batched_results, "start") if is_batched else (results, "start_attempt")
+    start_attempt = getattr(*start)
+    if not is_batched:
+        monkeypatch.setattr(batched_keys, "delete_free", lambda *_, **__: set())
 
     def call():
         until(lambda: not TaskKey.objects.exists())
@@ -381,7 +392,7 @@ def test_key_that_appears_during_the_start_holds_the_task(database, name, index,
         attempt_next(database, name)
         has_tried.set()
 
-    monkeypatch.setattr(results, "start_attempt", start_late)
+    monkeypatch.setattr(*start, start_late)
     at_once(call, work)
 
     assert summary(first) == HELD
@@ -406,6 +417,30 @@ def test_transaction_does_not_join_a_reserved_task_of_concord_0_7(
 
 
 @pytest.mark.guarantee(name="unique-tasks")
+def test_batch_starts_its_free_tasks_together_and_restores_the_keys_of_released_ones(
+    database, name, django_assert_num_queries, monkeypatch
+):
+    monkeypatch.setattr(starting, "_next_prune_at", {"default": math.inf})
+    unique = unique_tasks.same_template.using(queue_name=name)
+    run, released, held = (unique.enqueue(key) for key in "abc")
+    handler = TaskHandler(ResultMaintainer("default"))
+    attempts = [HandlerAttempt(each) for each in database.queue(name).reserve(3)]
+    release = Settlement(attempts[1].delivery.receipt, SettleAction.RELEASE)
+
+    with transaction.atomic():
+        assert unique.enqueue("c").id == held.id
+        handler.before_dispatch(attempts)
+    assert [summary(each)[0] for each in (run, released, held)] == ["RUNNING", "RUNNING", "READY"]
+    with django_assert_num_queries(0):
+        handler(attempts[0])
+    batched_results.finish_separately(
+        handler.before_settle(attempts[1:2], [release]), using="default"
+    )
+
+    assert unique.enqueue("b").id == released.id
+    assert unique.enqueue("a").id != run.id
+
+
 def test_postponed_first_attempt_is_joined_again(every_store, name):
     waiting = unique_tasks.postponed.using(queue_name=name)
     first = waiting.enqueue("a")

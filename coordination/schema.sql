@@ -290,7 +290,9 @@ CREATE INDEX concord_audit_mentions ON concord_audit_entry USING gin ((
     || jsonb_path_query_array(before, '$.only')
     || jsonb_path_query_array(before, '$.op')
     || jsonb_path_query_array(before, '$.queue')
+    || jsonb_path_query_array(before, '$.source')
     || jsonb_path_query_array(before, '$.to')
+    || jsonb_path_query_array(after, '$.bulk_operations.keyvalue().key', '{}', true)
     || jsonb_path_query_array(after, '$.changed_ids[*][*]')
     || jsonb_path_query_array(after, '$.result_id')
 ) jsonb_path_ops) WITH (fastupdate = off);

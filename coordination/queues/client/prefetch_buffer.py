@@ -158,12 +158,11 @@ class PrefetchBuffer[M]:
         worker may start only before `deadline`, a time on the monotonic clock.
         """
         with self._mutex:
-            if self._prefetched:  # these keep their own deadline
-                assert not assigned
-                self._next_batch = (prefetched, deadline) if prefetched else None
-                self._unfinished.update(prefetched)
-                return
             self._assigned.extend(assigned)
+            if self._prefetched:  # these keep their own deadline
+                self._next_batch = (prefetched, deadline) if prefetched else None
+                self._unfinished.update(assigned, prefetched)
+                return
             self._prefetched.extend(prefetched)
             self._unfinished = {*assigned, *prefetched}
             self._deadline = deadline

@@ -26,7 +26,8 @@ def payload(cache: CoherentCache, key: str) -> bytes:
 
 
 def value_locations(settings, backend: str, cache: CoherentCache) -> list:
-    own = entry(backend) | {"LOCATION": cache.tiers.location, "KEY_PREFIX": cache.key_prefix}
+    location = cache.tiers.options.server.location
+    own = entry(backend) | {"LOCATION": location, "KEY_PREFIX": cache.key_prefix}
     settings.CACHES = {"default": own}
     return reencryption.locations()[:1]
 

@@ -11,7 +11,7 @@ import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 
 from coordination.queues.client.interruption import AttemptInterruption
-from tests.support.waiting import until
+from tests.support.waiting import apass_time, until
 
 tenant = ContextVar("tenant", default=None)
 
@@ -28,7 +28,7 @@ def test_handlers_share_a_loop_and_its_thread_but_no_context():
     async def usual():
         tenant.set("first")
         async with asyncio.timeout(60):
-            await asyncio.gather(asyncio.sleep(0.001), asyncio.sleep(0))
+            await asyncio.gather(apass_time(0.001), asyncio.sleep(0))
         assert await sync_to_async(threading.current_thread)() is threading.main_thread()
         return await where()
 

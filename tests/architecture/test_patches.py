@@ -14,12 +14,14 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("concord_dashboard", "coordination", "dashboard")
 PATCH_MODULES = {
+    "coordination/connections/asgiref_patches.py",
     "coordination/connections/celery_patches.py",
     "coordination/connections/channels_patches.py",
     "coordination/connections/django_db/patches.py",
     "coordination/connections/isolation_patches.py",
     "coordination/connections/psycopg_patches.py",
     "coordination/connections/rabbitmq/amqp_patches.py",
+    "coordination/connections/redis/redis_py_patches.py",
     "coordination/connections/zookeeper/kazoo_patches.py",
     "coordination/runtime/patches/logging_patches.py",
     "coordination/runtime/patches/python_patches.py",

@@ -1,14 +1,12 @@
 """Has a pool of redis-py open each connection, within a deadline and without its retries.
 
 The pool, its connection class and its credential provider may be the site's own. They connect and
-log in, and `RedisConnection` then sends the commands. This needs one private name of redis-py, the
-method `_connect()` that returns a connection's socket.
+log in, and `RedisConnection` then sends the commands.
 """
 
 import copy
 import traceback
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from collections.abc import Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any, Final, Self
 from urllib.parse import urlsplit
@@ -36,6 +34,7 @@ from coordination.connections.redis.options import (
     safe_arguments,
     unknown_option,
 )
+from coordination.connections.redis.redis_py_patches import ConnectAttempt
 from coordination.kernel.urls import MALFORMED
 
 _TRANSPORT_METHODS: Final = (
@@ -52,8 +51,6 @@ _PLAIN_HANDSHAKE: Final[Mapping[str, Any]] = (
     if redis.VERSION >= (5,)
     else {}
 )
-_COMMAND_NAME: Final = ("PING",) if redis.VERSION < (5, 3) else ()
-"""The argument of `get_connection()`, which later versions deprecate."""
 
 
 class RedisOpener:
@@ -143,7 +140,7 @@ class RedisOpener:
         arguments = self.arguments | dict.fromkeys(_TIMEOUTS, timeout_s)
         if address is not None:
             arguments["host"], arguments["port"] = address
-        attempt = _ConnectAttempt(self._private_pool(arguments), until)
+        attempt = ConnectAttempt(self._private_pool(arguments), until)
         try:
             return attempt.run()
         except BaseException as error:
@@ -214,60 +211,6 @@ class RedisOpener:
         if is_of_library(self._class.__module__) and is_of_library(type(self._pool).__module__):
             return None
         return RedisConnectionLost(f"the pool or connection class raised {type(error).__name__}")
-
-
-class _ConnectAttempt:
-    """One call of a pool's `get_connection()`."""
-
-    def __init__(self, pool: Any, until: float) -> None:
-        self._pool = pool
-        self._until = until
-        self._sockets: list[HandshakeSocket] = []
-        self._made: list[Any] = []
-
-    def run(self) -> RedisConnection:
-        """Return the connection, once the pool has logged in."""
-        pool = self._pool
-        pool.make_connection = partial(self._make_connection, pool.make_connection)
-        connection = pool.get_connection(*_COMMAND_NAME)
-        if connection not in self._made or not self._sockets:
-            pool.release(connection)
-            raise RedisConnectionLost(
-                "the 'CONNECTION_POOL_CLASS' returned a connection that its make_connection() had "
-                "not just made. Concord cannot share a connection"
-            )
-        self._remove_hooks()
-        return RedisConnection(self._sockets[-1].raw, release=partial(_release, pool, connection))
-
-    def abandon(self) -> HandshakeSocket | None:
-        """Close what the attempt has opened, and return its last socket."""
-        self._remove_hooks()
-        for sock in self._sockets:
-            sock.close()
-        return self._sockets[-1] if self._sockets else None
-
-    def _make_connection(self, make: Callable[[], Any]) -> Any:
-        connection = make()
-        self._made.append(connection)
-        connection._connect = partial(self._connect, connection._connect)
-        # The pool would take a TLS session ticket for a stray reply, and connect again.
-        connection.can_read = lambda *_args, **_kwargs: False
-        return connection
-
-    def _connect(self, connect: Callable[[], Any]) -> HandshakeSocket:
-        self._sockets.append(sock := HandshakeSocket(connect(), self._until))
-        return sock
-
-    def _remove_hooks(self) -> None:
-        """Break their reference cycles, so that a dropped connection closes at once."""
-        vars(self._pool).pop("make_connection", None)
-        for connection in self._made:
-            vars(connection).pop("_connect", None)
-
-
-def _release(pool: Any, connection: Any) -> None:
-    connection.disconnect()
-    pool.release(connection)
 
 
 def _connection_class(pool: Any, url: str) -> type:

@@ -14,9 +14,10 @@ from contextvars import Context
 from typing import Any, Final
 
 from asgiref.current_thread_executor import CurrentThreadExecutor
-from asgiref.sync import AsyncSingleThreadContext, AsyncToSync, async_to_sync
+from asgiref.sync import AsyncToSync, async_to_sync
 
 from coordination import runtime
+from coordination.connections.asgiref_patches import context_with
 
 _of_thread: Final = threading.local()
 runtime.register(reset=lambda: vars(_of_thread).clear())
@@ -25,8 +26,7 @@ runtime.register(reset=lambda: vars(_of_thread).clear())
 def run_on_kept_loop[T](function: Callable[[], Awaitable[T]]) -> T:
     """Like `async_to_sync(function)()`. Its `sync_to_async` calls use this thread."""
     if (context := getattr(_of_thread, "context", None)) is None:
-        context = _of_thread.context = AsyncSingleThreadContext()  # type: ignore[no-untyped-call]
-        AsyncToSync.context_to_thread_executor[context] = _LoopThread()
+        context = _of_thread.context = context_with(_LoopThread())
     selected: Any = AsyncToSync.async_single_thread_context
 
     async def run() -> T:

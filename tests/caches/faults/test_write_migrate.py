@@ -184,13 +184,9 @@ def test_drain_completes_if_the_node_is_killed(
 def test_reads_and_writes_are_linearizable(cache: MigratingCacheSettings, tmp_path: Path) -> None:
     """One node is frozen for longer than its lease, one is killed, and one is drained."""
     keys = [f"key-{number}" for number in range(6)]
-    work = contention_work(cache, keys, seconds=4)
-    # On a busy machine, the others may have finished by the time of the kill.
-    until_killed = contention_work(cache, keys, seconds=600)
-    agents = [
-        start(tmp_path / f"agent-{number}", until_killed if number == 1 else work)
-        for number in range(4)
-    ]
+    # On a busy machine, the faults may take longer than the seconds.
+    work = contention_work(cache, keys, seconds=4, until_exists=tmp_path / "done")
+    agents = [start(tmp_path / f"agent-{number}", work) for number in range(4)]
     until(lambda: all(len(agent.records()) > 50 for agent in agents), "all take part")
 
     os.kill(agents[0].pid, signal.SIGSTOP)
@@ -202,6 +198,7 @@ def test_reads_and_writes_are_linearizable(cache: MigratingCacheSettings, tmp_pa
     other.tiers.close()
     agents[0].resume()
     os.kill(agents[1].pid, signal.SIGKILL)
+    (tmp_path / "done").touch()
     assert [agent.wait() for agent in agents] == [0, -signal.SIGKILL, 0, 0]
 
     found = histories(agents)

@@ -110,7 +110,7 @@ def arm_signal(log: Path, point: str, number: signal.Signals) -> None:
 
 
 def contention_work(
-    cache: MigratingCacheSettings, keys: Sequence[str], *, seconds: float
+    cache: MigratingCacheSettings, keys: Sequence[str], *, seconds: float, until_exists: Path
 ) -> Callable[[CallLog], None]:
     """Return a child's workload that writes, reads and migrates keys from two threads."""
 
@@ -118,8 +118,12 @@ def contention_work(
         store.FREE_TRANSFERS = 1_000_000  # disable the cooldown, or these keys would be unowned
         opened = cache.open()
         until = time.monotonic() + seconds
+
+        def goes_on():
+            return time.monotonic() < until or not until_exists.exists()
+
         threads = [
-            threading.Thread(target=_contend, args=(opened, keys, until, record, number))
+            threading.Thread(target=_contend, args=(opened, keys, goes_on, record, number))
             for number in range(2)
         ]
         for thread in threads:
@@ -131,11 +135,11 @@ def contention_work(
 
 
 def _contend(
-    cache: WriteMigrateCache, keys: Sequence[str], until: float, record: CallLog, thread: int
+    cache: WriteMigrateCache, keys: Sequence[str], goes_on: Callable, record: CallLog, thread: int
 ) -> None:
     process = f"{os.getpid()}.{thread}"
     rng, number = random.Random(process), 0
-    while time.monotonic() < until:
+    while goes_on():
         pass_time(0.002)
         number += 1
         key, chosen = rng.choice(keys), rng.random()

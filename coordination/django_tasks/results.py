@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import marshal
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy
@@ -308,12 +309,17 @@ def to_task_result[**P, T](row: TaskRow, task: Task[P, T]) -> TaskResult[P, T]:
         started_at=row.started_at,
         finished_at=row.finished_at,
         last_attempted_at=row.last_attempted_at,
-        args=value_encoding.decode(call["args"]),
-        kwargs=value_encoding.decode(call["kwargs"]),
+        args=[],
+        kwargs={},
         backend=row.call["backend"],
         errors=[TaskError(**error) for error in errors],
         worker_ids=list(row.workers),
     )
+    # The constructor would normalize them again, which takes ten times as long as this copy.
+    for name in ("args", "kwargs"):
+        if call[name]:
+            own = marshal.loads(marshal.dumps(call[name]))  # noqa: S302 - it was just dumped
+            object.__setattr__(result, name, value_encoding.decode(own))
     copy_outcome(row, result)
     return result
 

@@ -48,7 +48,7 @@ from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.client.reservation import Reservation, ReservedBatch
 from coordination.queues.core import prefetch_rules
 from coordination.queues.core.prefetch_rules import BRIEF_CREDIT, HOLD_S
-from coordination.queues.core.retry_rules import is_last_attempt
+from coordination.queues.core.retry_rules import expiry_limit, is_last_attempt
 from coordination.queues.core.types import POSTPONE_MS, Declaration
 from coordination.queues.inbox.retention import InboxRetention
 from coordination.queues.stores.companions import Companion, for_idle_queue, with_companion
@@ -259,7 +259,7 @@ class QueueConsumer:
         Also send the pending acks, and release the prefetched messages if the handlers are slow.
         """
         buffer = self._buffer
-        wants_more = self._has_backlog and self._prefetch > 0 and _is_unhindered()
+        wants_more = self._has_backlog and self._may_reserve_ahead() and _is_unhindered()
         buffer.wait_for_demand(or_room=wants_more)
         turns.give_back(self)
         # Read the demand first: once there is some, no worker leaves an ack behind.
@@ -271,6 +271,12 @@ class QueueConsumer:
             self._stop_prefetching(buffer.take_prefetched())
         is_ahead = wants_more and buffer.has_room() and _is_unhindered()
         return idle_workers if idle_workers or is_ahead else None
+
+    def _may_reserve_ahead(self) -> bool:
+        # A batch may hold a last attempt. If a running handler crashed before its release, the
+        # store must not dead-letter that message.
+        is_safe = self._handler.limits_attempts or not expiry_limit(self._declared)
+        return is_safe and self._prefetch > 0
 
     def _reserve(self, idle_workers: int) -> list[Delivery]:
         queue = self._queue

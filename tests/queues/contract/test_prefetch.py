@@ -303,10 +303,12 @@ def test_crash_dead_letters_only_the_message_that_caused_it(
 @pytest.mark.sample(2)
 @pytest.mark.core(1)
 def test_next_batch_is_reserved_while_one_runs_and_released_at_a_stop(
-    q: Queue, calls: QueueCallLog
+    made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    q = made(dead_letter=None)
     if isinstance(q.store, PrefetchingStore):
         pytest.skip("The broker sends the next batch ahead by itself.")
+    calls = QueueCallLog(q, monkeypatch)
     done, stop = list[int](), threading.Event()
 
     def stop_once_a_later_batch_is_reserved(message: Delivery) -> None:
@@ -329,12 +331,29 @@ def test_next_batch_is_reserved_while_one_runs_and_released_at_a_stop(
     balanced(q)
 
 
+@pytest.mark.sample(1)
+@pytest.mark.core(1)
+def test_nothing_is_reserved_ahead_if_a_crash_could_dead_letter_it(
+    q: Queue, calls: QueueCallLog
+) -> None:
+    is_in_latest = list[bool]()
+
+    def handler(message: Delivery) -> None:
+        if message.body > 100 and not is_in_latest and calls.is_inside_batch(message):
+            pass_time(0.2)
+            is_in_latest.append(message.receipt in [each.receipt for each in calls.reserved[-1]])
+
+    q.publish_many(range(300))
+    run_until(q, handler, calls=200)
+    assert is_in_latest == [True]
+
+
 @pytest.mark.slow
 @pytest.mark.sample(2)
 def test_kill_during_a_backlog_repeats_no_more_than_the_limit(
     made: Callable[..., Queue], tmp_path: Path
 ) -> None:
-    q = made(visibility=2)
+    q = made(visibility=2, dead_letter=None)
     q.publish_many(range(600))
 
     def work(log: agents.AgentLog) -> None:

@@ -89,8 +89,10 @@ def test_async_to_sync_works_inside_and_after_a_handler():
         await sync_to_async(async_to_sync(where))()
         return await where()
 
+    in_a_new_loop = async_to_sync(where, force_new_loop=True)
+
     async def nest_in_a_new_loop():
-        return await sync_to_async(async_to_sync(where, force_new_loop=True))()
+        return await sync_to_async(in_a_new_loop)()
 
     kept = handle(nest)
 

@@ -309,11 +309,12 @@ def test_next_batch_is_reserved_while_one_runs_and_released_at_a_stop(
     if isinstance(q.store, PrefetchingStore):
         pytest.skip("The broker sends the next batch ahead by itself.")
     calls = QueueCallLog(q, monkeypatch)
-    done, stop = list[int](), threading.Event()
+    done, stop, was_ahead = list[int](), threading.Event(), threading.Event()
 
     def stop_once_a_later_batch_is_reserved(message: Delivery) -> None:
         try:
             until(lambda: message.receipt not in [each.receipt for each in calls.reserved[-1]])
+            was_ahead.set()
         finally:
             stop.set()
 
@@ -325,6 +326,7 @@ def test_next_batch_is_reserved_while_one_runs_and_released_at_a_stop(
     q.publish_many(range(400))
     q.run(handler, concurrency=1, stop=stop)
 
+    assert was_ahead.is_set()
     rest = drained(q, at_least=400 - len(done))
     assert done + [each.body for each in rest] == list(range(400))
     assert {each.attempts for each in rest} == {1}

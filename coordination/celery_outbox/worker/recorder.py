@@ -35,6 +35,7 @@ from coordination.connections.database_errors import (
 from coordination.connections.database_waits import outlast_outage
 from coordination.exceptions import StoreUnavailable
 from coordination.runtime import clock, deadlines
+from coordination.runtime.fork_barrier import ForkBarrier
 
 logger = logging.getLogger(__name__)
 
@@ -193,6 +194,11 @@ class DatabaseRecorder:
 
     def _run(self) -> None:
         waiter = f"The worker's Celery outbox in {self.using!r}"
+        work: Callable[[], None] = self._work
+        if connections[self.using].vendor == "sqlite":
+            # The pool replaces a dead process just while this thread records its death. SQLite
+            # would take the inherited lock for the child's own, and wait for it at each write.
+            work = ForkBarrier().closed()(work)
         is_last = False
         while not is_last:
             self._wakeup.clear()
@@ -200,7 +206,7 @@ class DatabaseRecorder:
             if is_last:
                 self._renew_at = 0.0
             try:
-                outlast_outage(self._work, waiter=waiter, stop=self._stop, on_failure=self._fail)
+                outlast_outage(work, waiter=waiter, stop=self._stop, on_failure=self._fail)
             except Exception as error:  # noqa: BLE001 - this thread must outlast any error
                 if not self._stop.is_set():
                     self._give_up(error)

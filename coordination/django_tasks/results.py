@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import marshal
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy
@@ -50,6 +49,7 @@ from coordination.django_tasks.row_encryption import (
 )
 from coordination.django_tasks.tables import TaskRow, shared_now
 from coordination.failpoints import hit
+from coordination.kernel.json_values import json_copy
 from coordination.kernel.text_sanitizer import storable
 from coordination.queues.core.resent_ids import number_of, original_of
 from coordination.queues.core.retry_rules import attempts_of
@@ -315,11 +315,10 @@ def to_task_result[**P, T](row: TaskRow, task: Task[P, T]) -> TaskResult[P, T]:
         errors=[TaskError(**error) for error in errors],
         worker_ids=list(row.workers),
     )
-    # The constructor would normalize them again, which takes ten times as long as this copy.
+    # The constructor would normalize the arguments again. They are JSON, so a copy is enough.
     for name in ("args", "kwargs"):
         if call[name]:
-            own = marshal.loads(marshal.dumps(call[name]))  # noqa: S302 - it was just dumped
-            object.__setattr__(result, name, value_encoding.decode(own))
+            object.__setattr__(result, name, value_encoding.decode(json_copy(call[name])))
     copy_outcome(row, result)
     return result
 

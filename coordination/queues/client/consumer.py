@@ -273,8 +273,8 @@ class QueueConsumer:
         return idle_workers if idle_workers or is_ahead else None
 
     def _may_reserve_ahead(self) -> bool:
-        # A batch may hold a last attempt. If a running handler crashed before its release, the
-        # store must not dead-letter that message.
+        # The next batch may hold a message on its last attempt. A running handler could crash the
+        # process before that message is released, and the store must not dead-letter it then.
         is_safe = self._handler.limits_attempts or not expiry_limit(self._declared)
         return is_safe and self._prefetch > 0
 

@@ -13,7 +13,6 @@ from coordination.kernel.durations import Seconds
 from coordination.kernel.names import Name
 
 __all__ = [
-    "Answer",
     "Chosen",
     "Forgotten",
     "RegisterGroup",
@@ -26,9 +25,6 @@ __all__ = [
     "register",
     "register_group",
 ]
-
-Answer = RegisterResult
-"""An earlier name of `RegisterResult`."""
 
 
 def register(

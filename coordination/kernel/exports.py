@@ -1,4 +1,4 @@
-"""Helpers for the public API: lazy imports, and aliases for renamed attributes."""
+"""Lazy imports of the public API."""
 
 import sys
 from collections.abc import Callable, Mapping
@@ -51,17 +51,3 @@ def listed_names(package: str) -> Callable[[], list[str]]:
 def _is_app_ready() -> bool:
     registry = getattr(sys.modules.get("django.apps"), "apps", None)
     return registry is not None and registry.models_ready and registry.is_installed("coordination")
-
-
-def link_former_names(cls: type, former_names: Mapping[str, str]) -> None:
-    """Let a subclass override a renamed class attribute under either its old or its new name.
-
-    If the subclass overrides either name, the other name gets the same value. Call this from
-    `__init_subclass__`. `former_names` maps each current name to the former one.
-    """
-    for current, former in former_names.items():
-        nearest = next(each for each in map(vars, cls.__mro__) if current in each or former in each)
-        if current not in nearest:
-            setattr(cls, current, nearest[former])
-        elif former not in nearest:
-            setattr(cls, former, nearest[current])

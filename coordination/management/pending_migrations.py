@@ -20,7 +20,7 @@ from coordination.runtime.shutdown import POLL_S, stop_on_signal
 logger = logging.getLogger(__name__)
 
 WAIT_S: Final = {
-    **dict.fromkeys(("consume", "observe", "perform", "run-tasks", "worker"), math.inf),
+    **dict.fromkeys(("consume", "observe", "run-tasks", "worker"), math.inf),
     # `migrate` may itself be waiting for a transaction that only a sweeper can finish.
     "sweep": 60.0,
 }

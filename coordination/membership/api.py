@@ -11,7 +11,6 @@ from functools import partial
 
 from coordination import registry, runtime
 from coordination.exceptions import ConflictError, InvalidArgument
-from coordination.kernel.exports import link_former_names
 from coordination.kernel.json_values import json_arguments
 from coordination.kernel.names import Name, validate_name
 from coordination.kernel.reprs import short_repr
@@ -41,7 +40,6 @@ JOIN_GRACE_S = 1.0
 process holds the member name.
 """
 NO_LEASE = (-math.inf, -math.inf)
-_FORMER_NAMES = {"heartbeat": "beat", "notify_watchers": "tell", "reset_after_fork": "start_afresh"}
 
 
 @dataclass(slots=True, eq=False)
@@ -207,15 +205,6 @@ class Membership:
                     watcher.call(ring)
                 except BaseException:  # SystemExit would end the heartbeats of every ring
                     logger.exception("%r: a watch() callback raised an exception.", self)
-
-    # Former names, which subclasses may also override.
-    beat = heartbeat
-    tell = notify_watchers
-    start_afresh = reset_after_fork
-
-    def __init_subclass__(cls, **kwargs: object) -> None:
-        super().__init_subclass__(**kwargs)
-        link_former_names(cls, _FORMER_NAMES)
 
     @property
     def _lease_s(self) -> float:

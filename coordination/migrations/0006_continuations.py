@@ -78,9 +78,15 @@ class Migration(RecordedMigration):
                             (
                                 "state__in",
                                 [
-                                    coordination.locks.continuations.types.State["WAITING"],
-                                    coordination.locks.continuations.types.State["GRANTED"],
-                                    coordination.locks.continuations.types.State["RUNNING"],
+                                    coordination.locks.continuations.types.ContinuationState[
+                                        "WAITING"
+                                    ],
+                                    coordination.locks.continuations.types.ContinuationState[
+                                        "GRANTED"
+                                    ],
+                                    coordination.locks.continuations.types.ContinuationState[
+                                        "RUNNING"
+                                    ],
                                 ],
                             )
                         ),

@@ -24,8 +24,6 @@ from coordination.versions.client.version_check import FIELD
 
 VERSION_FIELD = "concord_version"
 """The name of the hidden form field that carries the row's version at render time."""
-SHOWN = VERSION_FIELD
-"""An older name of `VERSION_FIELD`."""
 
 
 class VersionedFormMixin(LastLoginFormMixin):

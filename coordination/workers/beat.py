@@ -50,8 +50,6 @@ class SharedScheduler(Scheduler):
 
     outage_errors: ClassVar[tuple[type[Exception], ...]] = (CoordinationError, OperationalError)
     """The errors of a store or broker outage, which are logged without a traceback."""
-    away = outage_errors
-    """The former name of `outage_errors`."""
     producer: Any = None
     """Celery's own producer would wait for the broker without a limit, and not for its confirm."""
 
@@ -84,7 +82,7 @@ class SharedScheduler(Scheduler):
         except Exception as error:
             self._last_runs.clear()
             if not self._is_paused:
-                expected = isinstance(error, (*self.outage_errors, *self.away))
+                expected = isinstance(error, self.outage_errors)
                 logger.warning(
                     "Periodic tasks are paused until this error clears: %s",
                     error,

@@ -112,14 +112,8 @@ def _condition(using: str, term: FilterTerm) -> Q:
 
 
 def _action(value: str) -> Q:
-    """Return a `Q` that matches an action by its label or the start of its name, such as `purge`.
-
-    A trailing "ed" in a name is ignored, because old links may contain the past-tense names that
-    earlier releases stored, such as `adjusted`.
-    """
-    return Q(action__istartswith=value.removesuffix("ed")) | _labelled(
-        lambda label: label == value.casefold()
-    )
+    """Match an action by its label or the start of its name, such as `purge`."""
+    return Q(action__istartswith=value) | _labelled(lambda label: label == value.casefold())
 
 
 def _contains(word: str) -> Q:

@@ -163,21 +163,18 @@ def message_state(name: str, extra: str = "") -> SafeString:
 
 
 @register.filter
-@register.filter("life_word")  # the filter's former name
 def event_label(kind: str) -> Text:
     """Return the label of an event in a message's history."""
     return labels.MESSAGE_EVENTS.get(kind, (kind, "", ""))[0]
 
 
 @register.filter
-@register.filter("life_icon")  # the filter's former name
 def event_icon(kind: str) -> str:
     """Return the icon of an event in a message's history."""
     return labels.MESSAGE_EVENTS.get(kind, ("", "unknown", ""))[1]
 
 
 @register.filter
-@register.filter("life_hue")  # the filter's former name
 def event_hue(kind: str) -> str:
     """Return the colour of an event in a message's history."""
     return labels.MESSAGE_EVENTS.get(kind, ("", "", ""))[2]

@@ -20,7 +20,6 @@ def counter_state(name: str, extra: str = "") -> SafeString:
 
 
 @register.simple_tag
-@register.simple_tag(name="change_word")  # the tag's former name
 def change_badge(kind: str, count: int = 1) -> SafeString:
     """Render the badge of a change's type, with the count if it covers several changes."""
     label, icon_name = labels.COUNTER_CHANGES.get(kind, (kind, "unknown"))

@@ -26,7 +26,6 @@ def duty(kind: str) -> Text:
 
 
 @register.simple_tag
-@register.simple_tag(name="taken_state")  # the tag's former name
 def celery_queue_state(name: str) -> SafeString:
     """Render the badge that says whether a Celery queue has a worker."""
     return badge(*labels.CELERY_QUEUE_STATES[name])

@@ -44,7 +44,7 @@ def django_test(project, *arguments):
 
 def run_pytest(project, module, *arguments):
     (project.folder / "pytest.ini").touch()
-    options = ["-c", "pytest.ini", "-p", "no:concord", "-p", "coordination.pytest_plugin"]
+    options = ["-c", "pytest.ini", "-p", "no:concord", "-p", "concord_pytest"]
     file = ROOT / "tests" / "support" / "user_suites" / f"{module}.py"
     done = project.python("-m", "pytest", *options, "--noconftest", str(file), *arguments)
     return done.stdout

@@ -37,7 +37,6 @@ from coordination.connections.redis.cache_settings import (
     connection_of,
 )
 from coordination.exceptions import InvalidArgument
-from coordination.kernel.exports import link_former_names
 from coordination.kernel.iterables import list_of
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.validators import SettingsError
@@ -52,13 +51,6 @@ timeouts.
 """
 
 _tiers: dict[str, Tiers] = {}
-
-_FORMER_NAMES = {
-    "tiers_class": "made_of",
-    "bind_tiers": "stand_on",
-    "fast_path_copies": "readable",
-    "get_or_set_steps": "steps_to",
-}
 
 
 class CoherentCache(AsyncCacheMethods):
@@ -349,16 +341,6 @@ class CoherentCache(AsyncCacheMethods):
                 It is updated in place. By default, a new session starts.
         """
         return read_level(self._reading, level, ticket)
-
-    # Former names, which subclasses may also override.
-    made_of = tiers_class
-    stand_on = bind_tiers
-    readable = fast_path_copies
-    steps_to = get_or_set_steps
-
-    def __init_subclass__(cls, **kwargs: Any) -> None:
-        super().__init_subclass__(**kwargs)
-        link_former_names(cls, _FORMER_NAMES)
 
     def _value_or_default(self, copy: LocalCopy | None, default: Any) -> Any:
         return default if copy is None else self.tiers.codec.value_of(copy)

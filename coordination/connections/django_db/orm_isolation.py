@@ -15,7 +15,6 @@ from coordination.connections.database_errors import sqlstate_of
 from coordination.connections.django_db.database import in_transaction
 from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
 from coordination.connections.django_db.durability import MAKE_DURABLE
-from coordination.connections.django_db.errors import StatementError
 from coordination.exceptions import StoreUnavailable
 
 
@@ -28,15 +27,6 @@ class SerializationFailure(StoreUnavailable, OperationalError):
 
 
 SerializationFailure.code = StoreUnavailable.code
-
-
-def raise_if_conflict(error: StatementError, *, store: str, using: str) -> None:
-    """Raise SerializationFailure if `error` is a serialization failure (SQLSTATE 40001).
-
-    Use this for a statement that ran inside the caller's `atomic()`, which must then be retried.
-    """
-    if error.sqlstate == sqlstates.SERIALIZATION_FAILURE:
-        raise conflict_error(error, store=store, using=using) from error.__cause__
 
 
 def conflict_error(error: Exception, *, store: str, using: str) -> SerializationFailure:

@@ -34,7 +34,3 @@ class ContinuationState(StrEnum):
     """The task raised an exception, or its worker died too many times."""
     TIMED_OUT = "timed_out"
     """The wait timed out before the lock was granted."""
-
-
-State: type[ContinuationState] = ContinuationState
-"""An alias of `ContinuationState`, kept because migration 0006 refers to this name."""

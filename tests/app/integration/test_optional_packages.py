@@ -136,7 +136,7 @@ def test_clock_works_beside_an_old_time_machine(monkeypatch):
 
 
 def test_plugin_loads_without_the_classes_of_pytest_7(tmp_path):
-    script = "import pytest; del pytest.Config; import coordination.pytest_plugin; print('loaded')"
+    script = "import pytest; del pytest.Config; import concord_pytest; print('loaded')"
 
     assert output_lines(tmp_path, script) == ["loaded"]
 

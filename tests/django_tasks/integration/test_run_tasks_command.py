@@ -36,7 +36,7 @@ import sys
 from config import settings
 settings.TASKS = {TASKS!r}
 from django.core.management import execute_from_command_line
-execute_from_command_line(["manage.py", "concord", "perform"])
+execute_from_command_line(["manage.py", "concord", "run-tasks"])
 """
 
 

@@ -55,4 +55,4 @@ def test_every_public_name_is_in_the_api_reference():
 def test_every_command_is_in_the_reference():
     headings = {name for name in entries("commands.md") if not name.startswith("coordination.")}
 
-    assert headings == set(subcommand_names()) - {"perform"}
+    assert headings == set(subcommand_names())

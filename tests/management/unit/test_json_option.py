@@ -13,7 +13,7 @@ from django.core.management import CommandError, call_command
 from coordination.management import output, pending_migrations
 from coordination.management.subcommands import load_subcommand, simulate, subcommand_names
 
-WITHOUT_A_REPORT = {"consume", "perform", "run-tasks", "sweep", "worker"}
+WITHOUT_A_REPORT = {"consume", "run-tasks", "sweep", "worker"}
 """The background processes, which write only a log."""
 
 

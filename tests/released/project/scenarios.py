@@ -113,7 +113,8 @@ def concord(*arguments, **variables):
 
 
 def task_worker(backend):
-    return concord("perform", "--backend", backend)
+    command = "run-tasks" if os.environ["RUNS_ON"] == "current" else "perform"
+    return concord(command, "--backend", backend)
 
 
 def callback(scenario, name):

@@ -73,7 +73,7 @@ class PageRunner:
             return
         Path("conftest.py").write_text(CONFTEST)
         Path("pytest.ini").write_text("[pytest]\nasyncio_mode = auto\n")
-        plugins = ("pytest_django.plugin", "pytest_asyncio.plugin", "coordination.pytest_plugin")
+        plugins = ("pytest_django.plugin", "pytest_asyncio.plugin", "concord_pytest")
         os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
         options = ["-q", "--tb=short", "--import-mode=importlib", "--basetemp=tmp"]
         sys.exit(pytest.main([*options, *(f"-p{name}" for name in plugins), "page_tests"]))

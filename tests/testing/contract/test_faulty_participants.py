@@ -48,7 +48,7 @@ class Inner:
             *(sys.executable, "-m", "pytest", "-c", str(self._folder / "pytest.ini")),
             *("--rootdir", str(ROOT), "-q", "--strict-markers", f"--junitxml={report}"),
             *("-p", "no:django", "-p", "no:randomly", "-p", "no:xdist", "-p", "no:asyncio"),
-            *("-p", "no:cacheprovider", "-p", "no:concord", "-p", "coordination.pytest_plugin"),
+            *("-p", "no:cacheprovider", "-p", "no:concord", "-p", "concord_pytest"),
             *("-p", "tests.support.testing.inner_run_plugin", *what),
         ]
         done = subprocess.run(

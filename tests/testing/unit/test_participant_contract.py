@@ -43,7 +43,7 @@ def test_incomparable_states_raise_an_error_that_suggests_effect(before: Any, af
 
 
 def test_the_plugin_imports_nothing_of_django() -> None:
-    code = "import coordination.pytest_plugin, sys; sys.exit('django' in sys.modules)"
+    code = "import concord_pytest, sys; sys.exit('django' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
 
 
@@ -75,7 +75,7 @@ def test_without_a_contract_the_plugin_changes_nothing(
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     pytester.makepyfile("class Plain:\n    x = 1\ndef test_it():\n    pass\n")
-    flags = ("-p", "coordination.pytest_plugin", "-p", "no:django", "-p", "no:randomly")
+    flags = ("-p", "concord_pytest", "-p", "no:django", "-p", "no:randomly")
     flags += ("-p", "no:concord")
     pytester.runpytest_subprocess(*flags).assert_outcomes(passed=1)
     result = pytester.runpytest_subprocess(*flags, "--markers")

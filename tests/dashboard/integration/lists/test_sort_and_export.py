@@ -97,7 +97,7 @@ def test_filters_use_the_viewers_zone_and_tell_names_from_typos():
     assert ids(get("-since:2026-03-01T06:03")) == [2, 1]
     assert ids(get("file:7")) == [7]
     assert 7 not in ids(client.get(get("-file:7").context["as_text_url"]))
-    assert ids(get("action:forced type:queue")) == [10]
+    assert ids(get("action:force type:queue")) == [10]
     assert "Did you mean operator:otto?" in get("opertor:otto").text
     interventions(1, first=11, name="operators:all")
     assert "Unknown filter key" in get("-operators:all").context["error"]

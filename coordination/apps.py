@@ -41,11 +41,12 @@ class CoordinationConfig(AppConfig):
         from coordination.audit import groups
         from coordination.checks import startup
         from coordination.connections import fork_resets, hand_over_hooks  # noqa: F401
-        from coordination.connections.django_db import application_name, patches
+        from coordination.connections.django_db import application_name, patches, table_format
         from coordination.django_tasks import receivers  # noqa: F401
         from coordination.http import checks as http_checks  # noqa: F401
         from coordination.management import (
             dump_and_flush_hooks,
+            format_change,
             migrate_warnings,
             schema_repair,
             sequence_repair,
@@ -58,12 +59,15 @@ class CoordinationConfig(AppConfig):
 
         telemetry.install()
         application_name.install()
+        table_format.install()
         patches.import_first_in_shell(self.name)
         patches.override_allow_migrate(overrule_routers)
         dump_and_flush_hooks.install(self)
+        pre_migrate.connect(format_change.prepare, sender=self)
         pre_migrate.connect(schema_repair.repair_before_migrate, sender=self)
         post_migrate.connect(sequence_repair.advance_after_migrate, sender=self)
         post_migrate.connect(groups.create_permissions_and_groups, sender=self)
+        post_migrate.connect(format_change.complete, sender=self)
         post_migrate.connect(migrate_warnings.warn_after_migrate, sender=self)
         testmode.remember_development_databases()
         startup.check_before_start()

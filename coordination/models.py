@@ -26,7 +26,7 @@ from coordination.counters.stores.tables import (
 )
 from coordination.django_tasks.follow_ups.tables import TaskGroup, TaskPart
 from coordination.django_tasks.schedule.tables import ScheduleRow
-from coordination.django_tasks.tables import TaskHold, TaskKey, TaskRow
+from coordination.django_tasks.tables import TaskKey, TaskRow
 from coordination.health.records import Incident
 from coordination.history.records import HistoryBucket
 from coordination.kernel.exports import lazy_exports
@@ -39,8 +39,9 @@ from coordination.locks.observe.records import (
     LockWatch,
 )
 from coordination.locks.stores.tables import LockAnswer, LockClaim, LockFloor, LockRow
+from coordination.observing.format_table import StorageFormat
 from coordination.observing.losses.tables import LossReport, StoreMark
-from coordination.observing.records import Intervention, Total, Verdict, Violation
+from coordination.observing.records import Total, Verdict, Violation
 from coordination.observing.tables import Cursor, Event, EventBatchTable, EventRowTable
 from coordination.queues.bulk.tables import QueueSweep
 from coordination.queues.inbox.tables import InboxRecord
@@ -130,7 +131,6 @@ __all__ = [
     "HistoryBucket",
     "InboxRecord",
     "Incident",
-    "Intervention",
     "LockAnswer",
     "LockClaim",
     "LockDeadlock",
@@ -160,9 +160,9 @@ __all__ = [
     "RejectedCall",
     "RollUp",
     "ScheduleRow",
+    "StorageFormat",
     "StoreMark",
     "TaskGroup",
-    "TaskHold",
     "TaskKey",
     "TaskPart",
     "TaskRow",

@@ -19,6 +19,7 @@ from coordination.optional_packages import AMQP, KAZOO, UnusablePackage
 from coordination.runtime import testmode
 
 if TYPE_CHECKING:
+    from coordination.connections.format_stamps import FormatCheck
     from coordination.connections.rabbitmq.store import RabbitMQStore
     from coordination.connections.redis.durability import StoreDurability
     from coordination.connections.redis.store import RedisStore
@@ -175,17 +176,6 @@ def sidecar_path(store: StoreSettings) -> Path:
     return _sidecar_next_to(name)
 
 
-def legacy_sidecar_path(store: StoreSettings) -> Path | None:
-    """Return where Concord 0.1.0 kept the SQLite lock file, if that path differs now.
-
-    It differs only if the database's NAME is a symlink. Otherwise return None.
-    """
-    name = str(connections.settings[store.using]["NAME"])
-    if store.options.get("location") or _has_temporary_sidecar(store, name):
-        return None
-    return Path(f"{name}-locks") if Path(name).is_symlink() else None
-
-
 def _has_temporary_sidecar(store: StoreSettings, name: str) -> bool:
     from coordination.connections.sqlite.sidecar import is_in_memory
 
@@ -205,6 +195,18 @@ def _sidecar_next_to(name: str) -> Path:
 
 @conf.cached
 def _redis_store(alias: str) -> RedisStore:
+    client = _new_redis_store(alias)
+    client.format_check = _format_check(alias)
+    return client
+
+
+def _format_check(alias: str) -> FormatCheck:
+    from coordination.connections.format_stamps import FormatCheck
+
+    return FormatCheck(alias, database=conf.current().transactions.using)
+
+
+def _new_redis_store(alias: str) -> RedisStore:
     store = settings_of(alias)
     if store.backend != REDIS and "." not in store.backend:
         raise _wrong_backend(store, "Redis")
@@ -236,6 +238,7 @@ def _zookeeper_store(alias: str) -> ZooKeeperStore:
     except UnusablePackage as error:
         raise NotSupportedByStore(str(error), store=alias) from error
     client = ZooKeeperStore(alias, store.location, options=store.options)
+    client.format_check = _format_check(alias)
     _clients_with_threads.append(client)
     return client
 

@@ -20,7 +20,13 @@ _LIKE_OUTBOX = frozenset(
 _WITH_PROJECT_ROWS = _LIKE_OUTBOX | frozenset(
     {"outboxmessage", "inboxrecord", "cacheremoval", "cachewatermark", "cachedeadletter"}
 )
-EVERYWHERE = _WITH_PROJECT_ROWS | {"witness", "barrier", "commitrecord"}
+_FOLLOWS = {
+    **dict.fromkeys(_LIKE_OUTBOX, ("outboxmessage",)),
+    "commitrecord": ("witness",),
+    "storageformat": ("outboxmessage", "witness"),
+}
+"""The models that exist beside older ones, which are all that a project's router may name."""
+EVERYWHERE = _WITH_PROJECT_ROWS | {"witness", "barrier", "commitrecord", "storageformat"}
 LOCKS = frozenset({"lockrow", "lockclaim", "lockanswer", "lockfloor"})
 """The lock models. Their tables exist in each PostgreSQL database that is named in
 COORDINATION["STORES"] or COORDINATION["TRANSACTIONS"]["USING"].
@@ -34,7 +40,7 @@ CONSENSUS = frozenset({"registerrow", "acceptorcell", "consensusseat"})
 """The consensus models. Their tables exist in each PostgreSQL database that is named in
 COORDINATION["STORES"] or COORDINATION["TRANSACTIONS"]["USING"].
 """
-TASKS = frozenset({"taskrow", "taskkey", "taskhold", "schedulerow"})
+TASKS = frozenset({"taskrow", "taskkey", "schedulerow"})
 QUEUES = frozenset(
     {
         "queuerow",
@@ -58,7 +64,7 @@ HOLDS = frozenset({"counterhold", "queuehold"})
 """The models of capacity that transactions have reserved. They exist wherever queues do."""
 OF_SQLITE = frozenset({"counterevent", "queueevent"})
 """The models that exist only in SQLite databases that are used as a store."""
-PORTABLE = _WITH_PROJECT_ROWS | TASKS | {"handledcall", "rejectedcall"}
+PORTABLE = _WITH_PROJECT_ROWS | TASKS | {"handledcall", "rejectedcall", "storageformat"}
 """The only tables that Concord creates in databases other than PostgreSQL and SQLite, such as
 MySQL. Their rows must commit in the same transaction as the project's own rows, or belong to the
 Celery API, which needs no PostgreSQL.
@@ -122,10 +128,8 @@ def overrule_routers(
         return False
     if db in tenants.current():
         return False  # A copy in a tenant's schema would hide the table in the public schema.
-    if model_name == "commitrecord":  # A project's router may name only the older models.
-        return router.allow_migrate_model(db, apps.get_model(LABEL, "witness"))
-    if model_name in _LIKE_OUTBOX:
-        return router.allow_migrate_model(db, apps.get_model(LABEL, "outboxmessage"))
+    if leaders := _FOLLOWS.get(model_name or ""):
+        return any(router.allow_migrate_model(db, apps.get_model(LABEL, it)) for it in leaders)
     if not router.routers or not _is_required(db):
         return None
     if model_name is None or belongs_in(db, model_name):

@@ -169,8 +169,7 @@ class ReadOnlyAdmin(RevealMixin, ModelAdmin):
             return False  # the rows belong to all tenants
         # A MySQL database has none of these tables.
         has_table = vendor_supports(conf.current().transactions.using, self.model._meta.model_name)
-        # Not `is_held_by`: the dashboard's old permission has never opened admin pages.
-        is_granted = request.user.has_perm(str(self.view_permission))
+        is_granted = self.view_permission.is_held_by(request.user)
         return has_table and (is_granted or super().has_view_permission(request, obj))
 
     def has_add_permission(self, request: HttpRequest) -> bool:

@@ -17,7 +17,7 @@ from coordination.admin_base.audit_trail import (
 )
 from coordination.admin_base.columns import time_element
 from coordination.admin_base.history_pages import HistoryCursor, page_links
-from coordination.audit.permissions import VIEW_AUDIT_LOG
+from coordination.audit.permissions import VIEW_AUDIT_LOG, may_view
 from coordination.security.redaction import redact_text
 
 
@@ -30,7 +30,7 @@ def trail_context(request: HttpRequest, model_admin: Any, row: Any) -> dict[str,
         using,
         _subject(model_admin, row),
         HistoryCursor.requested(request, TRAIL_PARAMETER),
-        may_audit=VIEW_AUDIT_LOG.is_held_by(request.user),
+        may_audit=may_view(request.user, VIEW_AUDIT_LOG),
     )
     actions = [
         {

@@ -37,6 +37,7 @@ class AlertDelivery(models.Model):
 
     class Meta:
         db_table = "concord_alert_delivery"
+        default_permissions = ()
         constraints = (
             models.UniqueConstraint(
                 fields=("incident", "channel", "event"), name="concord_alert_once"

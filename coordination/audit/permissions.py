@@ -17,60 +17,74 @@ class NamedPermission:
     model: str
     """The model under which the admin lists the permission."""
     label: str
-    legacy: str = ""
-    """The codename that earlier releases required. It grants this permission too."""
     actions: tuple[Action, ...] = ()
+    is_of_admin_page: bool = False
+    """Whether Django's admin checks it, as the view permission of `model`."""
 
     def __str__(self) -> str:
         return f"coordination.{self.codename}"
 
     def is_held_by(self, user: Any) -> bool:
-        """Return whether `user` has this permission, according to any authentication backend.
+        """Return whether `user` has this permission, according to any authentication backend."""
+        return bool(user.has_perm(str(self)))
 
-        The codename that earlier releases required (`legacy`) counts too.
-        """
-        codenames = filter(None, (self.codename, self.legacy))
-        return any(user.has_perm(f"coordination.{each}") for each in codenames)
+
+def _admin_page(model: str, subject: str) -> NamedPermission:
+    label = f"Can view the admin's pages of {subject}"
+    return NamedPermission(f"view_{model}", model, label, is_of_admin_page=True)
 
 
 VIEW_DASHBOARD: Final = NamedPermission(
     "view_dashboard",
     "transactionrecord",
     "Can view the dashboard, the metrics and Concord's admin pages",
-    "view_transactionrecord",
 )
 VIEW_AUDIT_LOG: Final = NamedPermission(
-    "view_audit_log", "auditentry", "Can view and export the audit log", "view_transactionrecord"
+    "view_audit_log", "auditentry", "Can view and export the audit log"
+)
+VIEW_OUTSIDE_ADMIN: Final = NamedPermission(
+    "view_transactionrecord",
+    "transactionrecord",
+    "Can view the dashboard with its audit log and the metrics, but no admin page",
 )
 PERMISSIONS: Final = (
     VIEW_DASHBOARD,
     VIEW_AUDIT_LOG,
+    VIEW_OUTSIDE_ADMIN,
+    _admin_page("auditentry", "the audit log"),
+    _admin_page("branch", "transaction branches"),
+    _admin_page("cacherecord", "caches"),
+    _admin_page("counterrecord", "counters"),
+    _admin_page("lockgrant", "the locks' history"),
+    _admin_page("lockrecord", "locks"),
+    _admin_page("messagerecord", "messages"),
+    _admin_page("queuerecord", "queues"),
+    _admin_page("queuesweep", "bulk operations"),
+    _admin_page("schedulerow", "schedules"),
+    _admin_page("taskrow", "tasks"),
+    _admin_page("transaction", "transactions"),
     NamedPermission(
         "revoke_lock",
         "lockrecord",
         "Can ask holders to release a lock",
-        "change_lockrecord",
         actions=(Action.REVOKE_LOCK,),
     ),
     NamedPermission(
         "force_release_lock",
         "lockrecord",
         "Can force-release a lock",
-        "delete_lockrecord",
         actions=(Action.FORCE_RELEASE_LOCK,),
     ),
     NamedPermission(
         "adjust_counter",
         "counterrecord",
         "Can adjust a counter",
-        "change_counterrecord",
         actions=(Action.ADJUST_COUNTER,),
     ),
     NamedPermission(
         "reset_counter",
         "counterrecord",
         "Can reset a counter",
-        "delete_counterrecord",
         actions=(Action.RESET_COUNTER,),
     ),
     NamedPermission(
@@ -83,48 +97,43 @@ PERMISSIONS: Final = (
         "pause_queue",
         "queuerecord",
         "Can pause and resume a queue",
-        "change_queuerecord",
         actions=(Action.PAUSE_QUEUE, Action.RESUME_QUEUE),
     ),
     NamedPermission(
         "redrive_queue",
         "queuerecord",
         "Can redrive dead letters",
-        "change_queuerecord",
         actions=(Action.REDRIVE_QUEUE, Action.REQUEUE_MESSAGE),
     ),
     NamedPermission(
         "move_message",
         "queuerecord",
         "Can move messages to another queue",
-        "change_queuerecord",
         actions=(Action.MOVE_QUEUE, Action.MOVE_MESSAGE),
     ),
     NamedPermission(
         "purge_queue",
         "queuerecord",
         "Can delete a queue's messages",
-        "delete_queuerecord",
         actions=(Action.PURGE_QUEUE, Action.DISCARD_MESSAGE),
     ),
     NamedPermission(
         "control_bulk_operation",
         "queuesweep",
         "Can stop and resume a bulk operation",
-        "change_queuerecord",
         actions=(Action.STOP_BULK, Action.RESUME_BULK),
     ),
     NamedPermission(
         "cancel_task",
         "taskrow",
-        "Can cancel tasks",
+        "Can cancel tasks and discard Celery tasks",
         actions=(Action.CANCEL_TASK, Action.DISCARD_CELERY_TASK),
     ),
     NamedPermission("stop_task", "taskrow", "Can stop tasks", actions=(Action.STOP_TASK,)),
     NamedPermission(
         "retry_task",
         "taskrow",
-        "Can retry tasks",
+        "Can retry tasks, run them now, and send Celery tasks again",
         actions=(Action.RETRY_TASK, Action.RUN_TASK_NOW, Action.RESEND_CELERY_TASK),
     ),
     NamedPermission(
@@ -133,48 +142,43 @@ PERMISSIONS: Final = (
     NamedPermission(
         "pause_schedule",
         "taskrow",
-        "Can pause and resume a schedule",
+        "Can pause and resume a schedule, and dismiss a beat",
         actions=(Action.PAUSE_SCHEDULE, Action.RESUME_SCHEDULE, Action.DISMISS_BEAT),
     ),
     NamedPermission(
         "invalidate_cache",
         "cacherecord",
         "Can invalidate cache keys",
-        "change_cacherecord",
         actions=(Action.INVALIDATE_CACHE,),
     ),
     NamedPermission(
         "flush_cache",
         "cacherecord",
         "Can flush a write-back cache",
-        "change_cacherecord",
         actions=(Action.FLUSH_CACHE,),
     ),
     NamedPermission(
         "migrate_cache_key",
         "cacherecord",
         "Can migrate cache keys and drain nodes",
-        "change_cacherecord",
         actions=(Action.MIGRATE_CACHE_KEY, Action.DRAIN_CACHE_NODE),
     ),
     NamedPermission(
         "retry_transaction",
         "transaction",
         "Can retry transactions",
-        "resolve_transaction",
         actions=(Action.RETRY_TRANSACTION, Action.RETRY_ALL_TRANSACTIONS),
     ),
     NamedPermission(
         "resolve_transaction",
         "transaction",
-        "Can retry and resolve transactions in doubt",
+        "Can commit or abort transactions in doubt",
         actions=(Action.RESOLVE_TRANSACTION, Action.RESOLVE_ORPHAN, Action.MARK_DONE_BY_HAND),
     ),
     NamedPermission(
         "acknowledge_violation",
         "violation",
-        "Can acknowledge violations",
-        "resolve_transaction",
+        "Can acknowledge violations and losses",
         actions=(
             Action.ACKNOWLEDGE_TRANSACTION,
             Action.ACKNOWLEDGE_VIOLATION,
@@ -203,6 +207,11 @@ PERMISSIONS: Final = (
 ACTION_PERMISSIONS: Final[Mapping[Action, NamedPermission]] = {
     action: permission for permission in PERMISSIONS for action in permission.actions
 }
+
+
+def may_view(user: Any, permission: NamedPermission) -> bool:
+    """Return whether `user` may view what `permission` covers, on a page outside the admin."""
+    return permission.is_held_by(user) or VIEW_OUTSIDE_ADMIN.is_held_by(user)
 
 
 def has_permission(user: Any, action: Action) -> bool:

@@ -47,7 +47,7 @@ class AuditEntry(models.Model):
         db_table = "concord_audit_entry"
         verbose_name = _("audit log entry")
         verbose_name_plural = _("audit log entries")
-        default_permissions = ("view",)
+        default_permissions = ()
         indexes = (
             models.Index(fields=("at",), name="concord_audit_at"),
             models.Index(fields=("source",), name="concord_audit_source"),

@@ -22,21 +22,3 @@ BEGIN
     ON CONFLICT DO NOTHING;
     RETURN FOUND;
 END $$;
-
-
--- The same without a broker. Only release 0.8 calls it.
-CREATE OR REPLACE FUNCTION concord_celery_save(
-    p_id text, p_node text, p_task_id text, p_task text, p_retries int, p_queue text,
-    p_priority int, p_payload bytea, p_eta_us bigint, p_expires_us bigint, p_lease_us bigint
-) RETURNS boolean LANGUAGE plpgsql AS $$
-DECLARE
-    v_now_us bigint := extract(epoch FROM statement_timestamp()) * 1000000;
-BEGIN
-    IF current_setting('transaction_read_only')::boolean THEN RETURN NULL; END IF;
-    INSERT INTO concord_celery_message (id, node, task_id, task, retries, queue, priority, state,
-        payload, created_us, eta_us, expires_us, due_us)
-    VALUES (p_id, p_node, p_task_id, p_task, p_retries, p_queue, p_priority, 'saved',
-        p_payload, v_now_us, p_eta_us, p_expires_us, v_now_us + p_lease_us)
-    ON CONFLICT DO NOTHING;
-    RETURN FOUND;
-END $$;

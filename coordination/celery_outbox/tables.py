@@ -107,7 +107,7 @@ class CeleryWorker(models.Model):
 class CeleryBroker(models.Model):
     """What the sweeper has seen of one of a node's brokers."""
 
-    # "NODE@ADDRESS". Release 0.8 writes the node alone.
+    # "NODE@ADDRESS".
     node = ExactTextField(primary_key=True, max_length=64)
     # Changes when Redis restarts or another server takes over.
     server_id = ExactTextField(max_length=255)
@@ -118,7 +118,7 @@ class CeleryBroker(models.Model):
     # Redis's count of evicted keys, and when the sweeper last saw it change.
     evictions = models.BigIntegerField(db_default=0)
     eviction_us = models.BigIntegerField(db_default=0)
-    # Since when a loss would have shown, or 0 if a sweeper of release 0.8 planted the marker.
+    # Since when a loss would have shown, or 0 for as long as the record exists.
     since_us = models.BigIntegerField(db_default=0)
     # When a sweeper last watched this address.
     seen_us = models.BigIntegerField(db_default=0)

@@ -15,9 +15,8 @@ from coordination.django_tasks.batch_state import BatchState, batch_state, is_st
 from coordination.django_tasks.batched_results import BatchStart
 from coordination.django_tasks.database_retry import persist
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
-from coordination.django_tasks.message_body import is_call, is_part
+from coordination.django_tasks.message_body import UNIQUE, is_call, is_part
 from coordination.django_tasks.unique import batched_keys
-from coordination.django_tasks.unique.keys import digest_of
 from coordination.django_tasks.unsuccessful_attempts import TaskFailure, UnsuccessfulAttempt
 from coordination.exceptions import CoordinationError
 from coordination.queues.api import Delivery
@@ -41,7 +40,7 @@ def _own_first_attempts(deliveries: Sequence[Delivery]) -> list[Delivery]:
 
 def _has_key(delivery: Delivery) -> bool:
     """Return whether the message is a unique task's first, as only that one can be joined."""
-    is_unique = is_call(delivery.body) and digest_of(delivery.body) is not None
+    is_unique = is_call(delivery.body) and UNIQUE in delivery.body
     return is_unique and original_of(delivery.id) == delivery.id
 
 

@@ -26,7 +26,7 @@ REQUIRED_KEYS = frozenset(
 TENANTS_HEADER = "concord_tenants"
 """The message header with the caller's django-tenants schema for each database alias."""
 UNIQUE = "unique"
-"""Where the call of a unique task has the digest of its key. Concord 0.7 wrote True."""
+"""Where the call of a unique task has the digest of its key. A waiting message of 0.7 has True."""
 EXPIRES = "expires_ms"
 """Where a call has the time after which its first attempt must not start."""
 ON_FAILURE = "on_failure"
@@ -34,11 +34,7 @@ ON_FAILURE = "on_failure"
 GROUP = "group"
 """Where a part of `enqueue_many(then=...)` has its group's database and id."""
 ENCODED = "#encoded"
-"""The suffix added to a task's dotted path in a message if its arguments needed encoding.
-
-A worker on an older Concord version cannot decode such arguments. The suffix makes that worker fail
-to import the task, so the message is retried until a newer worker receives it.
-"""
+"""The suffix added to a task's dotted path in a message if its arguments needed encoding."""
 
 
 def serialize_call(

@@ -90,5 +90,4 @@ def _asks_for_retries(own: TaskOptions, queue: Declaration) -> bool:
     own_options = (own.max_attempts, own.backoff_ms, own.backoff_function)
     if any(option is not None for option in own_options):
         return True
-    # Early releases saved their defaults too, so an unmarked value may not have been chosen.
     return any(queue.saved.is_set.get(field) for field in _RETRY_FIELDS)

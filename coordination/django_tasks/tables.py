@@ -96,6 +96,7 @@ class TaskRow(models.Model):
 
     class Meta:
         db_table = "concord_task"
+        default_permissions = ()
         verbose_name = _("task")
         verbose_name_plural = _("tasks")
         # PostgreSQL also has those of `indexes`.
@@ -176,19 +177,3 @@ class TaskKey(models.Model):
 
     def __str__(self) -> str:
         return str(self.task_id)
-
-
-class TaskHold(models.Model):
-    """A lease on a unique task. Only processes of Concord 0.7 use these, and prune them."""
-
-    id = ExactTextField(primary_key=True, max_length=255)
-    task_id = ExactTextField(max_length=255)
-    expires_ms = models.BigIntegerField()
-
-    class Meta:
-        db_table = "concord_task_hold"
-        default_permissions = ()
-        indexes = (models.Index(fields=("task_id",), name="concord_task_hold_task"),)
-
-    def __str__(self) -> str:
-        return str(self.id)

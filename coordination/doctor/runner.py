@@ -30,16 +30,15 @@ def probe_all(*, deadline_ms: int) -> list[Probe]:
     """Check each database, store and cache, the acceptors, the transactions and the broker.
 
     The results are in that order. A server that has not responded by the deadline is reported as
-    unreachable. One more result follows for each store that other nodes use, or whose queues
-    ignore a setting, one for outdated processes, and those on the Celery outbox.
+    unreachable. One more result follows for each store that other nodes use, and those on the
+    Celery outbox.
     """
     # System checks must not load the stores.
-    from coordination.doctor import celery_outbox, outdated_processes, queue_options
+    from coordination.doctor import celery_outbox
 
-    optional: dict[str, ProbeFunction] = {outdated_processes.NAME: outdated_processes.probe}
+    optional: dict[str, ProbeFunction] = {}
     for alias in conf.current().stores:
         optional[f"nodes {alias}"] = _bind(neighbours.probe, alias)
-        optional[f"queues {alias}"] = _bind(queue_options.probe, alias)
     if conf.current().celery_outbox:
         optional[celery_outbox.OUTBOX] = celery_outbox.probe_coverage
     if (app := broker.app_to_probe()) is not None:

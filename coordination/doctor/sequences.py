@@ -104,7 +104,6 @@ def _highest_uses(owner: str, messages_max: int | None) -> dict[str, str]:
     uses = {owner: f"SELECT max(id) FROM {owner}"}  # noqa: S608
     if owner == "concord_event_row":
         uses["concord_event_batch"] = _BATCHED_EVENT_IDS
-        uses["concord_intervention"] = "SELECT max(event_id) FROM concord_intervention"
     elif owner in ("concord_lock_grant", "concord_message_record"):
         packed = f"SELECT max(upper(ids)) - 1 FROM concord_packed_record WHERE source = '{owner}'"  # noqa: S608
         uses["concord_packed_record"] = packed

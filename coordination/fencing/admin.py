@@ -57,8 +57,7 @@ class _FencedFormMixin(LastLoginFormMixin):
         own.full_clean()
         if not form.is_bound or form.instance._state.adding:
             return
-        # A page that an older release rendered has no digest.
-        shown = form.cleaned_data.get(DIGEST_FIELD) or form.initial[DIGEST_FIELD]
+        shown = form.cleaned_data.get(DIGEST_FIELD)
         if shown != form.initial[DIGEST_FIELD] or not _lock_if_unchanged(form.instance):
             message = conflict_message(form.instance)
             form.add_error(None, forms.ValidationError(message, code=CONFLICT))

@@ -28,6 +28,7 @@ class Incident(models.Model):
 
     class Meta:
         db_table = "concord_incident"
+        default_permissions = ()
         constraints = (
             models.UniqueConstraint(
                 fields=("cause", "subject"),

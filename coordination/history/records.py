@@ -73,6 +73,7 @@ class HistoryBucket(models.Model):
 
     class Meta:
         db_table = "concord_history"
+        default_permissions = ()
         constraints = (
             models.UniqueConstraint(
                 fields=("primitive", "key", "length_s", "start"), name="concord_history_once"

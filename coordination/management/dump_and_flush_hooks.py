@@ -6,19 +6,16 @@ without migrations.
 
 import pkgutil
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
 from django.apps import AppConfig, apps
-from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, migrations
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.state import ProjectState
 from django.db.models.signals import post_migrate, pre_migrate
 
-from coordination import conf
 from coordination.connections.django_db import patches
 from coordination.routers import LABEL
 from coordination.runtime import testmode
@@ -54,7 +51,6 @@ def install(app_config: AppConfig) -> None:
     patches.replace_plain_truncate(_truncate_used_tables)
     pre_migrate.connect(_restore_event_table, sender=app_config)
     post_migrate.connect(_create_functions, sender=app_config)
-    post_migrate.connect(_fill_audit_log, sender=app_config)
 
 
 def _restore_event_table(*, using: str, **kwargs: Any) -> None:
@@ -84,17 +80,6 @@ def _create_functions(*, using: str, **kwargs: Any) -> None:
     with connection.schema_editor() as editor:
         for operation in _sql_operations():
             operation.database_forwards(LABEL, editor, state, state)
-
-
-def _fill_audit_log(*, using: str, **kwargs: Any) -> None:
-    """Copy operator actions that predate the audit log into it, once `migrate` has committed."""
-    from coordination.audit.importer import import_earlier_actions
-
-    if not kwargs.get("plan") or connections[using].in_atomic_block:
-        return
-    with suppress(ImproperlyConfigured):  # `migrate --skip-checks` works with invalid settings
-        if using == conf.current().transactions.using:
-            import_earlier_actions(using)
 
 
 def _sql_operations() -> Iterator[migrations.RunPython | migrations.RunSQL]:

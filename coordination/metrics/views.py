@@ -8,7 +8,7 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
 from coordination import conf
-from coordination.audit.permissions import VIEW_DASHBOARD
+from coordination.audit.permissions import VIEW_DASHBOARD, may_view
 from coordination.connections.django_db.database import UNREACHABLE
 from coordination.exceptions import NotSupportedByStore
 from coordination.metrics.collector import Collector
@@ -49,4 +49,4 @@ def _may_read(request: HttpRequest) -> bool:
     if token is not None and constant_time_compare(authorization, f"Bearer {token}"):
         return True
     user = getattr(request, "user", None)
-    return user is not None and VIEW_DASHBOARD.is_held_by(user)
+    return user is not None and may_view(user, VIEW_DASHBOARD)

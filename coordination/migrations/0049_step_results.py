@@ -13,17 +13,14 @@ from coordination.migrations._schema_code import RunSchemaCode
 SOURCES = Path(__file__).parent / "sql"
 
 
-def install(name: str, schema_editor: BaseDatabaseSchemaEditor) -> None:
-    if exists(schema_editor, "concord_vote"):
-        schema_editor.execute((SOURCES / name).read_text(), params=None)
-
-
 def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
-    install("0049_step_results.sql", schema_editor)
+    if exists(schema_editor, "concord_vote"):
+        schema_editor.execute((SOURCES / "0049_step_results.sql").read_text(), params=None)
 
 
-def restore(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
-    install("0049_step_results_reverse.sql", schema_editor)
+def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
+    if exists(schema_editor, "concord_vote"):
+        schema_editor.execute("DROP FUNCTION IF EXISTS concord_claim_branches")
 
 
 class Migration(OnlineMigration):
@@ -31,5 +28,5 @@ class Migration(OnlineMigration):
     locked_tables = ["concord_branch"]
     operations = [
         migrations.AddField("branch", "result", models.JSONField(null=True)),
-        RunSchemaCode(create, restore, elidable=False),
+        RunSchemaCode(create, drop, elidable=False),
     ]

@@ -29,17 +29,6 @@ EXCEPTION WHEN duplicate_object THEN NULL;
 END $$;
 ALTER TABLE concord_packed_record
     ADD IF NOT EXISTS ids int8range, ADD IF NOT EXISTS {table} {table}_packed[]"""
-UNPACK_RECORDS = """
-INSERT INTO {table} SELECT r.* FROM concord_packed_record b, unnest(b.{table}) packed,
-    jsonb_populate_record(NULL::{table}, to_jsonb(packed)) r
-ON CONFLICT DO NOTHING"""
-UNPACK_EVENTS = """
-INSERT INTO concord_event_row (id, seq, kind, object, name, version, at, node, actor, data)
-SELECT id, seq, kind, object, name, version, at, node, actor, data FROM concord_batched_event
-WHERE object = 'transaction' ON CONFLICT DO NOTHING;
-SET CONSTRAINTS ALL IMMEDIATE;
-DELETE FROM concord_event_batch WHERE object = 'transaction';
-DELETE FROM concord_cursor WHERE name = 'transaction-packed'"""
 HIDDEN = {"default_permissions": (), "base_manager_name": "objects"}
 
 
@@ -52,13 +41,9 @@ def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
             schema_editor.execute(ADD_ARRAY.format(table=table), params=None)
 
 
-def unpack(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
-    """Turn the history into rows again. The view stays, because it also reads earlier batches."""
+def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
+    """Drop the types of the arrays. The view stays, because it also reads earlier batches."""
     if exists(schema_editor, "concord_packed_record", *PACKED_TABLES):
-        for table in PACKED_TABLES:
-            schema_editor.execute(UNPACK_RECORDS.format(table=table), params=None)
-        schema_editor.execute(UNPACK_EVENTS, params=None)
-        # Only now, because a new lock name reads these tables, and unpacking can take minutes.
         lock_tables(schema_editor, ["concord_name_record", "concord_packed_record"])
         for table in PACKED_TABLES:
             schema_editor.execute(f"DROP TYPE {table}_packed CASCADE")
@@ -98,7 +83,7 @@ class Migration(OnlineMigration):
             ],
             options={**HIDDEN, "db_table": "concord_name_record"},
         ),
-        RunSchemaCode(create, unpack, elidable=False),
+        RunSchemaCode(create, drop, elidable=False),
         CopyGrants("concord_packed_record", like="concord_lock_record"),
         CopyGrants("concord_name_record", like="concord_lock_record"),
         ReplaceFunctions("0057_lock_version.sql", requires="concord_last_lock_version"),

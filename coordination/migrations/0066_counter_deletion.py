@@ -12,7 +12,7 @@ TABLE = "concord_counter_tombstone"
 
 
 class CreateTombstones(migrations.CreateModel):
-    """Creates the table wherever the counters' functions read it, and drops it after them."""
+    """Creates the table wherever the counters' functions read it."""
 
     def database_forwards(
         self,
@@ -34,12 +34,9 @@ class CreateTombstones(migrations.CreateModel):
         to_state: ProjectState,
     ) -> None:
         if _has_functions(schema_editor):
-            schema_editor.execute("DELETE FROM concord_counter_tombstone")
+            schema_editor.execute(f"DROP TABLE IF EXISTS {TABLE}")
         else:
             super().database_backwards(app_label, schema_editor, from_state, to_state)
-
-    def late_drops(self, schema_editor: BaseDatabaseSchemaEditor) -> list[str]:
-        return [f"DROP TABLE IF EXISTS {TABLE}"] if _has_functions(schema_editor) else []
 
 
 def _has_functions(schema_editor: BaseDatabaseSchemaEditor) -> bool:

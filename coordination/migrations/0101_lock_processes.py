@@ -1,7 +1,5 @@
 """Lets PostgreSQL free the locks of a process that has no session left."""
 
-from django.db.backends.base.schema import BaseDatabaseSchemaEditor
-
 from coordination.migrations._function_columns import AddFunctionColumn
 from coordination.migrations._functions import ReplaceFunctions
 from coordination.migrations._online import OnlineMigration
@@ -16,19 +14,15 @@ RESTORE_PLANS = "".join(
 )
 
 
-class ReplaceFunctionsAndAddTable(ReplaceFunctions):
-    def late_drops(self, schema_editor: BaseDatabaseSchemaEditor) -> list[str]:
-        drops = super().late_drops(schema_editor)
-        return drops and [*drops, "DROP TABLE IF EXISTS concord_lock_process"]
-
-
 class Migration(OnlineMigration):
     dependencies = [("coordination", "0100_counter_bounds")]
     locked_tables = [TABLE]
     operations = [
         AddFunctionColumn("lockclaim", "alive_until_us", table=TABLE, requires=FUNCTION),
-        ReplaceFunctionsAndAddTable(
-            "0101_lock_processes.sql", requires=FUNCTION, reverse_sql=RESTORE_PLANS
+        ReplaceFunctions(
+            "0101_lock_processes.sql",
+            requires=FUNCTION,
+            reverse_sql=f"{RESTORE_PLANS} DROP TABLE IF EXISTS concord_lock_process",
         ),
         CopyGrants("concord_lock_process", like=TABLE),
     ]

@@ -9,7 +9,7 @@ from coordination.migrations._postgresql import exists
 
 
 class AddFunctionColumn(AddFieldWhereMissing):
-    """Adds a nullable bigint wherever the function `requires` is. The reverse drops it late."""
+    """Adds a nullable bigint wherever the function `requires` is."""
 
     def __init__(self, model_name: str, name: str, *, table: str, requires: str) -> None:
         super().__init__(model_name, name, models.BigIntegerField(null=True))
@@ -35,12 +35,10 @@ class AddFunctionColumn(AddFieldWhereMissing):
         from_state: ProjectState,
         to_state: ProjectState,
     ) -> None:
-        if not self._has_functions(schema_editor):
+        if self._has_functions(schema_editor):
+            schema_editor.execute(f"ALTER TABLE {self._table} DROP IF EXISTS {self.name}")
+        else:
             super().database_backwards(app_label, schema_editor, from_state, to_state)
-
-    def late_drops(self, schema_editor: BaseDatabaseSchemaEditor) -> list[str]:
-        drop = f"ALTER TABLE {self._table} DROP IF EXISTS {self.name}"
-        return [drop] if self._has_functions(schema_editor) else []
 
     def _has_functions(self, schema_editor: BaseDatabaseSchemaEditor) -> bool:
         """Return whether this is a PostgreSQL store, even a former one that gets no new columns."""

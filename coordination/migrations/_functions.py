@@ -20,8 +20,8 @@ NEW_TABLE = re.compile(r"^CREATE (?:UNLOGGED )?TABLE IF NOT EXISTS (\w+)", re.MU
 class ReplaceFunctions(RunSchemaCode):
     """Runs an idempotent file of `sql/` in each PostgreSQL database that has a given function.
 
-    The reverse restores each function that the file defines from the latest earlier file.
-    `OnlineMigration` then drops the new ones.
+    The reverse restores each function that the file defines from the latest earlier file, and
+    drops the new ones.
     """
 
     def __init__(self, source: str, *, requires: str, reverse_sql: str = "") -> None:
@@ -48,13 +48,6 @@ class ReplaceFunctions(RunSchemaCode):
         path = SOURCES / self._source
         return {*read_definitions([path]), *NEW_TABLE.findall(path.read_text())}
 
-    def late_drops(self, schema_editor: BaseDatabaseSchemaEditor) -> list[str]:
-        """Return the statement that drops the functions that no earlier file defines."""
-        if not exists(schema_editor, self._requires):
-            return []
-        new = read_definitions([SOURCES / self._source]).keys() - self._earlier_definitions().keys()
-        return [f"DROP FUNCTION IF EXISTS {', '.join(sorted(new))} CASCADE"] if new else []
-
     def _install(self, apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
         if exists(schema_editor, self._requires):
             schema_editor.execute((SOURCES / self._source).read_text(), params=None)
@@ -63,18 +56,21 @@ class ReplaceFunctions(RunSchemaCode):
         if not exists(schema_editor, self._requires):
             return
         earlier = self._earlier_definitions()
-        for name in read_definitions([SOURCES / self._source]):
+        defined = read_definitions([SOURCES / self._source])
+        for name in defined:
             if name in earlier:
                 schema_editor.execute(earlier[name], params=None)
         if self._reverse_sql:
             schema_editor.execute(self._reverse_sql, params=None)
+        if new := sorted(defined.keys() - earlier.keys()):
+            schema_editor.execute(f"DROP FUNCTION IF EXISTS {', '.join(new)} CASCADE")
 
     def _earlier_definitions(self) -> dict[str, str]:
         return read_definitions(path for path in _source_files() if path.name < self._source)
 
 
 class DropFunctions(RunSchemaCode):
-    """Drops functions that no supported release calls. The reverse restores their last versions.
+    """Drops functions that nothing calls. The reverse restores their last versions.
 
     `requires` is a remaining function that the same databases have.
     """

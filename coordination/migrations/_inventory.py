@@ -130,10 +130,10 @@ def _missing_of_models(
         table = model._meta.db_table
         if table not in inventory.tables:
             yield table
-        elif isinstance(operation, migrations.AddField) and not inventory.has_effect(
-            operation, model
-        ):
-            yield f"{table}.{operation.name}"
+        elif isinstance(operation, migrations.AddField):
+            is_current = any(field.name == operation.name for field in model._meta.fields)
+            if is_current and not inventory.has_effect(operation, model):
+                yield f"{table}.{operation.name}"
 
 
 def _missing_of_sql(

@@ -5,14 +5,13 @@ from itertools import takewhile
 from typing import ClassVar
 
 from django.core.management import CommandError
-from django.db import migrations, router
+from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations.operations.base import Operation
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.migrations.state import ProjectState
 
 from coordination.migrations._indexes import AddIndexOnline, AddPostgreSQLIndex
-from coordination.migrations._late_drops import DropsLate, drop_when_unused
 from coordination.migrations._lock_attempts import run_with_short_locks
 from coordination.migrations._recorded import RecordedMigration, make_rest_atomic
 from coordination.migrations._schema_code import RunSchemaCode
@@ -30,8 +29,7 @@ class OnlineMigration(RecordedMigration):
     2. All operations that add no index run in one transaction, in short lock attempts.
     3. The remaining indexes are built concurrently.
 
-    The reverse is one transaction in short lock attempts. The functions and tables that a running
-    call may need are dropped afterwards; see `_late_drops`.
+    The reverse is one transaction in short lock attempts.
 
     `sqlmigrate` runs the code of a `RunSchemaCode`, which must therefore make its changes with
     `schema_editor.execute()`.
@@ -100,18 +98,7 @@ class OnlineMigration(RecordedMigration):
         if not collect_sql:
             _check_no_indexes_pending(schema_editor)
         tables = dict.fromkeys([*self.locked_tables, *self._indexed_tables(project_state)])
-        state = run_with_short_locks(schema_editor, change, tables=list(tables))
-        if drops := self._late_drops(schema_editor):
-            drop_when_unused(self, schema_editor, drops)
-        return state
-
-    def _late_drops(self, schema_editor: BaseDatabaseSchemaEditor) -> list[str]:
-        drops = []
-        if router.allow_migrate(schema_editor.connection.alias, self.app_label):
-            for operation in reversed(self.operations):
-                if isinstance(operation, DropsLate):
-                    drops += operation.late_drops(schema_editor)
-        return drops
+        return run_with_short_locks(schema_editor, change, tables=list(tables))
 
     def _part(self, operations: Sequence[Operation]) -> migrations.Migration:
         """Return an ordinary migration with these operations, which opens no transaction."""

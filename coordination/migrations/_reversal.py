@@ -26,7 +26,9 @@ def fit_reversal(
     They are changed in place. Each `migrate` has its own instances.
     """
     inventory = Inventory(connection)
-    models = models_after(history)
+    # A later migration may have deleted a model whose table this database still has.
+    last = max(migration.name for migration in planned)
+    models = models_after([each for each in history if each.name <= last]) | models_after(history)
 
     def was_skipped(operation: Operation) -> bool:
         if isinstance(operation, RunSchemaCode):

@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Any, Final
 
-from coordination.audit.importer import import_earlier_actions
 from coordination.connections.django_db.database import ConnectionLost, Statement
 from coordination.kernel.events import StoreEvent
 from coordination.observing.committer import EventCommitter
@@ -24,10 +23,7 @@ from coordination.observing.idle.rest import ANY_EVENT, Rest, while_true
 from coordination.observing.projections import ObjectKey, Records
 from coordination.observing.storage.reading import BATCHED
 from coordination.observing.work_share import WorkShare
-from coordination.runtime import clock
 
-AUDIT_IMPORT_EVERY_S = 10.0
-AUDIT_IMPORT_ROWS_MAX = 100
 LIST_ITEMS_MAX = 10_000
 """The most list items, such as message ids, in one batch's events: about a second's work."""
 
@@ -48,7 +44,6 @@ class Observer:
         self._committer, self._event_log, self._share = committer, committer.event_log, share
         self._after_id = 0
         self._has_more = False
-        self._audit_import_due = clock.monotonic()
 
     def step(self) -> int:
         """Process one batch of new events, and return the number of events.
@@ -87,14 +82,10 @@ class Observer:
     def maintain(self) -> None:
         """Record that this observer is alive, and copy any missing events to the Redis feed.
 
-        Also backfill the audit log with operator actions that predate it. `migrate` does that too,
-        but misses actions whose events were not processed yet. Call this about once a second.
+        Call this about once a second.
         """
         self._event_log.heartbeat()
         self._committer.repair_feed()
-        if clock.monotonic() >= self._audit_import_due:
-            import_earlier_actions(self._event_log.using, limit=AUDIT_IMPORT_ROWS_MAX)
-            self._audit_import_due = clock.monotonic() + AUDIT_IMPORT_EVERY_S
 
     def _commit(self, page: PendingPage, events: Sequence[StoreEvent]) -> int:
         records = self._committer.projections.load(self._event_log.using, events)

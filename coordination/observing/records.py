@@ -1,8 +1,8 @@
 """Dashboard tables shared by locks, counters, queues, caches and transactions.
 
 Auditors, which check Concord's guarantees, write `Verdict` and `Violation`. `concord observe`
-derives `Total` (metrics) and `Intervention` (operators' actions) from events. Rebuilding these
-tables keeps `Violation`, because an operator's acknowledgement is stored nowhere else.
+derives `Total` (metrics) from events. Rebuilding these tables keeps `Violation`, because an
+operator's acknowledgement is stored nowhere else.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ class Verdict(models.Model):
 
     class Meta:
         db_table = "concord_verdict"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.name} {self.state}"
@@ -49,6 +50,7 @@ class Total(models.Model):
 
     class Meta:
         db_table = "concord_total"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.name} {self.value}"
@@ -73,6 +75,7 @@ class Violation(models.Model):
 
     class Meta:
         db_table = "concord_violation"
+        default_permissions = ()
         constraints = (
             models.UniqueConstraint(
                 fields=("verdict", "gid", "branch_seq", "kind"), name="concord_violation_once"
@@ -89,22 +92,3 @@ class Violation(models.Model):
 
     def __str__(self) -> str:
         return f"{self.kind} in {self.gid}"
-
-
-class Intervention(models.Model):
-    """A manual action by an operator, derived from the event that recorded it."""
-
-    event_id = models.BigIntegerField(primary_key=True)
-    at = models.DateTimeField()
-    actor = models.TextField()
-    action = models.TextField()
-    object = models.TextField()
-    name = models.TextField()
-    reason = models.TextField(default="")
-
-    class Meta:
-        db_table = "concord_intervention"
-        indexes = (models.Index(fields=("object", "name"), name="concord_intervention_name"),)
-
-    def __str__(self) -> str:
-        return f"{self.action} {self.name} by {self.actor}"

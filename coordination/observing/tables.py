@@ -40,6 +40,7 @@ class Event(models.Model):
 
     class Meta:
         db_table = "concord_event"
+        default_permissions = ()
         constraints = (
             models.UniqueConstraint(
                 fields=("object", "name", "version"), name="concord_event_version"
@@ -129,6 +130,7 @@ class Cursor(models.Model):
 
     class Meta:
         db_table = "concord_cursor"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.name} at {self.seq}"

@@ -240,10 +240,8 @@ def _start_bulk(request: BulkRequest, *, actor: str, reason: str, within_s: floa
     cursor = None if request.last_seq is None else store.first_cursor(request.last_seq)
     initial = {"state": BulkState.RUNNING, "cursor": cursor, "actor": actor, "reason": reason}
     if request.chosen:
-        # A cursor that selects nothing. That of a store without sequence numbers is a count.
-        nothing = store.first_cursor(0) if Capability.PEEK in store.capabilities else "0"
         chosen = json.dumps(sorted(request.chosen)[: request.at_most])
-        initial |= {"cursor": nothing, "chosen": chosen, "chosen_cursor": ""}
+        initial |= {"cursor": None, "chosen": chosen}
     with translate_timeouts(using):
         row, created = QueueSweep.objects.using(using).get_or_create(
             op=request.op, defaults=fields | initial

@@ -237,7 +237,7 @@ class BranchInline(BranchTable):
         return super().get_queryset(request).using(conf.current().transactions.using)
 
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        is_granted = request.user.has_perm(str(VIEW_DASHBOARD))
+        is_granted = VIEW_DASHBOARD.is_held_by(request.user)
         return is_granted or super().has_view_permission(request, obj)
 
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:

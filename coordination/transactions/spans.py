@@ -32,7 +32,7 @@ from coordination.transactions.core.types import (
 )
 
 MESSAGE_HEADER = "concord_traces"
-"""The Celery header that maps gids to traceparents. Older workers ignore it."""
+"""The Celery header that maps gids to traceparents."""
 CACHE_SIZE = 10_000
 """How many transactions' traceparents a process caches.
 

@@ -56,18 +56,19 @@ def announce(alias: str) -> None:
 def neighbours_of(alias: str) -> list[ProjectIdentity]:
     """Return the other nodes that have used a store lately. Raises the errors of its client.
 
-    Earlier releases and web processes do not announce themselves. Heartbeats and events give the
+    Web processes do not announce themselves. Heartbeats and events give the
     names of their nodes, but not their databases.
     """
     own, since_ms = own_identity(), clock.time_ms() - TTL_MS
     entries = node_list(alias).read()
     found = {ProjectIdentity.read(entry) for entry, at_ms in entries.items() if at_ms > since_ms}
-    names = {*_nodes_with_heartbeats(alias), *_nodes_with_events(alias, since_ms)}
+    names = {*nodes_with_heartbeats(alias), *_nodes_with_events(alias, since_ms)}
     found.update(map(ProjectIdentity, names - {own.node, *(each.node for each in found)}))
     return sorted(each for each in found if each.node != own.node or not each.shares_database(own))
 
 
-def _nodes_with_heartbeats(alias: str) -> Iterator[str]:
+def nodes_with_heartbeats(alias: str) -> Iterator[str]:
+    """Yield the nodes that have heartbeats in a Redis store, as far as `SCAN_S` finds them."""
     if registry.technology_of(registry.settings_of(alias)) == REDIS:
         until = clock.monotonic() + SCAN_S
         for page in registry.redis_store(alias).keys("concord:{*}:workers", empty_pages=True):

@@ -8,6 +8,7 @@ from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
+from coordination.kernel.storage_format import FORMAT, UNNUMBERED
 from coordination.queues.core.attempt_history import AttemptHistory, known_fields
 from coordination.queues.core.stall_rules import BusyConsumer, QueueStall
 
@@ -109,8 +110,8 @@ class ProcessStatus:
     """Whether it also writes its own rows of `concord_celery_worker`."""
     is_on_standby: bool = False
     """Whether this Celery worker has not started, so that its standby has sent the report."""
-    is_outdated: bool = False
-    """Whether the sender runs a release before 0.7, which must not run beside this one."""
+    storage_format: int = FORMAT
+    """`migrate` changes the format only once no process of an older one is left."""
 
     @property
     def counts_tasks(self) -> bool:
@@ -127,7 +128,7 @@ class ProcessStatus:
         data = json.loads(text)
         jobs = tuple(RunningTask(**known_fields(RunningTask, job)) for job in data.get("jobs", ()))
         rest: dict[str, Any] = {
-            "is_outdated": "is_outdated" not in data,  # 0.7.0 added the field
+            "storage_format": data.get("storage_format", UNNUMBERED),
             "kind": ProcessKind(data["kind"]),
             "queues": tuple(data.get("queues", ())),
             "task_queues": tuple(data.get("task_queues", ())),

@@ -26,7 +26,7 @@ class StaleCause(StrEnum):
 
     def to_json(self) -> dict[str, Any]:
         """Return the fields of a heartbeat."""
-        return {"blind": self is not StaleCause.NONE, "cause": self.value}
+        return {"cause": self.value}
 
 
 def error_frame(topic: str, error: Exception) -> dict[str, Any]:

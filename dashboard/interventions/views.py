@@ -10,7 +10,7 @@ from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_http_methods
 
 from coordination.admin_base.access import missing_permission
-from coordination.audit.permissions import VIEW_AUDIT_LOG
+from coordination.audit.permissions import VIEW_AUDIT_LOG, may_view
 
 from ..lists.views import ListPage
 from ..web.permissions import viewer_required
@@ -31,6 +31,6 @@ PAGE: Final[ListPage[Any, Any]] = ListPage(
 @viewer_required
 def intervention_list(request: HttpRequest) -> HttpResponse:
     """Render the audit log."""
-    if not VIEW_AUDIT_LOG.is_held_by(request.user):
+    if not may_view(request.user, VIEW_AUDIT_LOG):
         raise PermissionDenied(missing_permission(VIEW_AUDIT_LOG))
     return PAGE.render(request)

@@ -13,7 +13,7 @@ from concord_dashboard.asgi import HAS_SOCKET, SOCKET_PATH
 from coordination import conf
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.audit.actions import Action
-from coordination.audit.permissions import VIEW_AUDIT_LOG
+from coordination.audit.permissions import VIEW_AUDIT_LOG, may_view
 from coordination.health.api import read_health
 from coordination.translatable import Text
 
@@ -75,7 +75,7 @@ def render_page(
         "data": data,
         "node": conf.current().node,
         "may_act": any(may(request.user, each) for each in Action if each != Action.VIEW_PAYLOAD),
-        "may_audit": VIEW_AUDIT_LOG.is_held_by(request.user),
+        "may_audit": may_view(request.user, VIEW_AUDIT_LOG),
         "reason_min": REASON_LENGTH_MIN,
         "reason_max": REASON_LENGTH_MAX,
         "demo": getattr(settings, "DEMO", False),

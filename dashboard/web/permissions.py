@@ -17,7 +17,7 @@ from django.views.decorators.cache import never_cache
 from coordination.admin_base.access import missing_permission, refusal_cause
 from coordination.admin_base.interrupted_actions import deliver_notice
 from coordination.audit.actions import Action
-from coordination.audit.permissions import VIEW_DASHBOARD
+from coordination.audit.permissions import VIEW_DASHBOARD, VIEW_OUTSIDE_ADMIN, may_view
 from coordination.connections.django_db import tenants
 from coordination.translatable import Text
 
@@ -34,7 +34,7 @@ def viewing_refusal(user: Any) -> Text:
     if tenants.current():
         return _("The dashboard shows data of all tenants. Open it in the public schema.")
     is_granted = getattr(user, "concord_may_view", False)  # see `with_view_permission()`
-    if user.is_authenticated and user.is_active and (is_granted or VIEW_DASHBOARD.is_held_by(user)):
+    if user.is_authenticated and user.is_active and (is_granted or may_view(user, VIEW_DASHBOARD)):
         return ""
     return missing_permission(VIEW_DASHBOARD)
 
@@ -52,13 +52,11 @@ def with_view_permission(users: QuerySet[Any]) -> QuerySet[Any]:
     """
     if (backend := _default_permission_backend()) is None:
         return users
-    new, old = (
-        Exists(
-            backend.with_perm(f"coordination.{codename}", is_active=None).filter(pk=OuterRef("pk"))
-        )
-        for codename in (VIEW_DASHBOARD.codename, VIEW_DASHBOARD.legacy)
+    everywhere, outside_admin = (
+        Exists(backend.with_perm(str(permission), is_active=None).filter(pk=OuterRef("pk")))
+        for permission in (VIEW_DASHBOARD, VIEW_OUTSIDE_ADMIN)
     )
-    annotated: QuerySet[Any] = users.annotate(concord_may_view=new | old)
+    annotated: QuerySet[Any] = users.annotate(concord_may_view=everywhere | outside_admin)
     return annotated
 
 

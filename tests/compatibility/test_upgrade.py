@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 NEXT = "0.10.0"
 """Until this is in `RELEASES`, the working tree writes its scenarios, so that they are tested."""
 VERSIONS = list(dict.fromkeys([*RELEASES, NEXT]))
-PHASES = ("write", "read", "overlap", "consume", "recover")
+PHASES = ("write", "read", "consume", "recover")
 LOCKS = ("postgresql", "redis", "sqlite", "zookeeper")
 QUEUES = ("postgresql", "redis", "sqlite")
 BACKENDS = ("default", "redis")
@@ -118,7 +118,6 @@ KINDS = (
     ("0.5.0", "WaitingRetry", ("saga",)),
     ("0.5.0", "DeletedCounter", LOCKS),
     ("0.7.0", "ResetRateLimit", ("redis",)),
-    ("0.7.0", "PinnedLease", ("postgresql",)),
     ("0.7.0", "SlowDatabase", ("incident",)),
     ("0.2.0", "AuditLog", ("all",)),
     ("0.1.0", "History", ("all",)),
@@ -177,7 +176,7 @@ class Version:
                 [python, "phases.py", name],
                 cwd=project,
                 env=os.environ | environment,
-                stdin=subprocess.PIPE,
+                stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
@@ -190,9 +189,6 @@ class Version:
         with suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGKILL)
         self.process.communicate()
-
-    def proceed(self):
-        os.write(self.process.stdin.fileno(), b"\n")
 
     def report(self, phase):
         path = self.project / f"{phase}.json"
@@ -225,16 +221,12 @@ def upgrade(version, folder, rabbitmq_url, zookeeper_hosts):
             servers["archive"] = stack.enter_context(database(f"{node}_archive"))
         (project / "servers.json").write_text(json.dumps(servers))
 
-        released = stack.enter_context(Version("released", RELEASED_PYTHON, release, project))
-        found = {"write": released.report("write")}
+        with Version("released", RELEASED_PYTHON, release, project) as released:
+            found = {"write": released.report("write")}
         with redis.Redis.from_url(f"{servers['redis']}/3") as client:
             client.flushdb()
         current = stack.enter_context(Version("current", sys.executable, ROOT, project))
-        found["read"] = current.report("read")
-        released.proceed()
-        found["overlap"] = released.report("overlap")
-        current.proceed()
-        return found | {phase: current.report(phase) for phase in ("consume", "recover")}
+        return found | {phase: current.report(phase) for phase in PHASES[1:]}
 
 
 @pytest.fixture(scope="module")
@@ -262,7 +254,7 @@ def reports(upgrades, version):
 
 
 def case(version, *arguments):
-    """Return a test's parameters. `make test` takes the last release, `test-rest` the first."""
+    """Return a test's parameters. `make test` takes the last release, `test-all` also the first."""
     first, *_, last = RELEASES
     marks = {first: [], last: [pytest.mark.core]}.get(version, [pytest.mark.soak])
     return pytest.param(version, *arguments, marks=marks)

@@ -1,7 +1,6 @@
-"""Logs operator actions on caches as events, and copies them to the intervention log.
+"""Logs operator actions on caches as events, for the dashboard's feed.
 
-The intervention log is the history of manual actions. Caches emit no other events, because there
-would be one for every write.
+Caches emit no other events, because there would be one for every write.
 """
 
 from __future__ import annotations
@@ -16,8 +15,6 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementError
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.text_sanitizer import note_text, storable
-from coordination.observing import interventions
-from coordination.observing.interventions import intervention
 from coordination.observing.projections import RecordKeys
 
 OBJECT: Final = "cache"
@@ -32,7 +29,6 @@ _VERSIONS: Final = """
 SELECT name, max(version) FROM concord_event_row
 WHERE object = 'cache' AND name = ANY(%s::text[]) AND seq IS NOT NULL GROUP BY name
 """
-_CLEAR: Final = "DELETE FROM concord_intervention WHERE object = 'cache'"
 
 
 def log_action(kind: str, alias: str, *, actor: str, data: Mapping[str, Any]) -> None:
@@ -58,7 +54,7 @@ def log_action(kind: str, alias: str, *, actor: str, data: Mapping[str, Any]) ->
 
 
 class CacheProjection:
-    """Copies operator actions on caches from the event log to the intervention log.
+    """Passes operator actions on caches from the event log to the feed.
 
     The observer (`concord observe`) runs this projection. The `CacheRecord` rows are written by the
     staleness auditor instead.
@@ -87,8 +83,8 @@ class CacheProjection:
         return CacheBatch(records)
 
     def clear(self) -> list[Statement]:
-        """Return the SQL that deletes the operator actions on caches from the intervention log."""
-        return [Statement(_CLEAR)]
+        """Return no SQL, because these events have no records."""
+        return []
 
     def prune(self) -> list[Statement]:
         """Return no SQL: operator actions on caches are rare, so old ones need no deleting."""
@@ -100,21 +96,11 @@ class CacheBatch:
 
     def __init__(self, versions: dict[str, int]) -> None:
         self._versions = versions
-        self._interventions: list[dict[str, Any]] = []
 
     def apply(self, events: Sequence[StoreEvent]) -> None:
-        """Record each cache's latest version, and build an intervention row for each event."""
+        """Record each cache's latest version."""
         for event in events:
             self._versions[event.name] = event.version
-            self._interventions.append(
-                intervention(
-                    event,
-                    actor=event.actor,
-                    action=event.kind.partition(".")[2],
-                    name=event.name,
-                    reason=str(event.data.get("reason", "")),
-                )
-            )
 
     def row(self, event: StoreEvent) -> dict[str, Any] | None:
         """Return the data that the dashboard's feed carries about the event's cache.
@@ -126,8 +112,8 @@ class CacheBatch:
         return None if version is None else {"version": version}
 
     def statements(self) -> list[Statement]:
-        """Return the SQL statements that add the operator actions to the intervention log."""
-        return interventions.save(self._interventions)
+        """Return no SQL, because these events have no records."""
+        return []
 
     def written(self) -> list[RecordKeys]:
         """Return the keys of the dashboard records that this batch saves: none, for caches."""

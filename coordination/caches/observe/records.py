@@ -53,6 +53,7 @@ class CacheRecord(models.Model):
 
     class Meta:
         db_table = "concord_cache_record"
+        default_permissions = ()
         verbose_name = _("cache")
         verbose_name_plural = _("caches")
 
@@ -78,6 +79,7 @@ class CacheBucket(models.Model):
 
     class Meta:
         db_table = "concord_cache_bucket"
+        default_permissions = ()
         constraints = (
             models.UniqueConstraint(fields=("key", "start"), name="concord_cachebucket_once"),
         )

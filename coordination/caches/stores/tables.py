@@ -34,6 +34,7 @@ class CacheRemoval(models.Model):
 
     class Meta:
         db_table = "concord_cache_removal"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{len(self.names)} of {self.cache}"
@@ -62,6 +63,7 @@ class CacheWatermark(models.Model):
 
     class Meta:
         db_table = "concord_cache_watermark"
+        default_permissions = ()
         constraints = (
             models.UniqueConstraint(
                 fields=("journal", "shard"), name="concord_cache_watermark_shard"
@@ -95,6 +97,7 @@ class CacheDeadLetter(models.Model):
 
     class Meta:
         db_table = "concord_cache_dead_letter"
+        default_permissions = ()
         constraints = (
             UniqueTextConstraint(fields=("journal", "key"), name="concord_cache_dead_letter_key"),
         )

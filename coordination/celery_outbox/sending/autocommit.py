@@ -22,6 +22,7 @@ from coordination.connections.celery_refusals import FinalRefusal
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
 from coordination.connections.database_waits import outlast_outage
 from coordination.connections.django_db.database import in_transaction
+from coordination.connections.django_db.table_format import OtherFormat
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable, Unroutable
 from coordination.runtime import clock
 
@@ -66,6 +67,8 @@ def send(task: OutgoingTask) -> None:
     if insert.row is _RowStatus.SAVED:
         publishing.publish_as_caller(using, [task], is_committed=True)
         return
+    if isinstance(insert.error, OtherFormat):  # which, unlike an outage, does not end by itself
+        raise insert.error
     logger.warning("The Celery task %s is sent without being saved: %s", task.name, insert.error)
     # If the row may exist, the worker must claim it, or the sweeper would repeat the task.
     _publish_unsaved(task, row_in=using if insert.row is _RowStatus.UNKNOWN else None)

@@ -90,7 +90,7 @@ def check_for_loss(app: Any) -> BrokerEvidence:
         change(_INSERT)
         change(_SEE)
     # Read first, or another sweeper's first planting could make the missing marker seem lost.
-    known, of_release_8 = _read(key), _read(conf.current().node)
+    known = _read(key)
     broker, name = broker_of(app), celery_markers.name_for(conf.current().node)
     marker = broker.read(partial(celery_markers.inspect, name=name), timeout_s=TIMEOUT_S)
     if marker is None:
@@ -98,8 +98,6 @@ def check_for_loss(app: Any) -> BrokerEvidence:
 
     server_id = marker.server_id or _NO_ID
     last_id = known.server_id if known else ""
-    if not last_id and of_release_8:
-        last_id = of_release_8.server_id or _NO_ID
     has_lost = bool(last_id) and (marker.state is MarkerState.LOST or last_id != server_id)
     if has_lost:
         change(_NOTE_LOSS)
@@ -116,13 +114,12 @@ def check_for_loss(app: Any) -> BrokerEvidence:
     if known and known.evictions != (marker.evictions or 0):
         change(_NOTE_EVICTIONS, evictions=marker.evictions or 0)
 
-    records = [record for record in (_read(key), of_release_8) if record]
+    record = _read(key) or _BrokerRecord("", 0, 0, 0, 0)
     return BrokerEvidence(
-        # A sweeper of that release may have noticed a loss first, and planted the marker again.
-        loss_us=max((record.loss_us for record in records), default=0),
-        eviction_us=max((record.eviction_us for record in records), default=0),
+        loss_us=record.loss_us,
+        eviction_us=record.eviction_us,
         is_hidden=marker.evictions is None,
-        since_us=max((record.since_us for record in records), default=0),
+        since_us=record.since_us,
     )
 
 

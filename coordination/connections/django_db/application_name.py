@@ -11,11 +11,11 @@ import threading
 from typing import Any, Final
 
 from django.db.backends.signals import connection_created
-from psycopg.pq import TransactionStatus
 
 from coordination.connections.django_db import patches
 from coordination.connections.django_db.held_session import seems_pooled
 from coordination.connections.django_db.lifecycle import is_pooled, is_separate
+from coordination.connections.django_db.session_setup import run_without_begin
 
 NAME_TRANSACTION: Final = """CASE WHEN current_setting('application_name') = ''
     THEN set_config('application_name', 'concord', true) END"""
@@ -50,14 +50,9 @@ def _name_if_own(*, connection: Any, **_: Any) -> None:
     # The server has reported the name, so a session that has one costs no round trip.
     if raw.info.parameter_status("application_name") or seems_pooled(raw):
         return
-    would_begin = not raw.autocommit and raw.info.transaction_status == TransactionStatus.IDLE
     # Not through Django's cursor, whose statements the site's wrappers and tests count.
     with connection.wrap_database_errors:
-        if would_begin:
-            raw.autocommit = True
-        raw.execute(_NAME_SESSION.format(pid=raw.info.backend_pid), prepare=False)
-        if would_begin:
-            raw.autocommit = False
+        run_without_begin(raw, _NAME_SESSION.format(pid=raw.info.backend_pid))
 
 
 def _is_own(connection: Any) -> bool:

@@ -22,6 +22,7 @@ from coordination.connections import database_bans, psycopg_patches
 from coordination.connections.django_db import (
     lazy_transaction,
     patches,
+    table_format,
     tenants,
     transaction_events,
 )
@@ -206,6 +207,7 @@ def _pipeline(connection: BaseDatabaseWrapper, deadline: float) -> Pipeline:
     if isolated_run.current is not None:  # the project may have connected already
         database_bans.check_django_connection(connection)
     raw = _open(connection, deadline)
+    table_format.require(connection)
     state = patches.state_of(connection)
     if state.member is not None:
         state.member.watch_statement(OWN_SQL)

@@ -15,7 +15,7 @@ from psycopg import pq
 
 from coordination.connections import psycopg_patches
 from coordination.connections.database_bans import DatabaseForbidden
-from coordination.connections.django_db import lost_sessions, patches
+from coordination.connections.django_db import lost_sessions, patches, table_format
 from coordination.connections.django_db.async_connection_thread import outside_event_loop
 from coordination.connections.django_db.connecting import DeadlineDriver, Host, one_line
 from coordination.connections.django_db.durability import MAKE_DURABLE
@@ -67,20 +67,21 @@ def open_session(alias: str, until: float, *, preferred: Sequence[Host] = ()) ->
     Args:
         preferred: the order in which to try the servers, where HOST names several.
 
-    Raises ConnectFailed, or ImproperlyConfigured for invalid settings.
+    Raises ConnectFailed, OtherFormat, or ImproperlyConfigured for invalid settings.
     """
     driver = DeadlineDriver(until, preferred)
     # Django does not connect inside an event loop, but a sync call there has chosen to block.
     with outside_event_loop(), _private_wrapper(alias, driver) as wrapper:
         try:
             wrapper.connect()
+            table_format.require(wrapper)
             raw = wrapper.connection
             # Django's cursor, because django-tenants sets the search path when one is created.
             with wrapper.cursor() as cursor:
                 limit = str(lost_sessions.lock_timeout_ms(DEADLINE_MS))
                 cursor.execute(CONFIGURE, {"pid": raw.pgconn.backend_pid, "lock_timeout": limit})
                 behind_pooler = cursor.fetchone()[0]
-        except ImproperlyConfigured, DatabaseForbidden:
+        except ImproperlyConfigured, DatabaseForbidden, table_format.OtherFormat:
             raise
         # the project's code, such as a token request, may raise anything
         except Exception as error:

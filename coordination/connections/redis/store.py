@@ -19,6 +19,7 @@ from functools import cache, partial
 from typing import Any
 
 from coordination.connections import per_test_namespace
+from coordination.connections.format_stamps import REDIS_KEY, FormatCheck
 from coordination.connections.redis.address import identity_of
 from coordination.connections.redis.cluster import ClusterRouter, is_redirect
 from coordination.connections.redis.commands import Argument, Command, is_write
@@ -40,7 +41,12 @@ from coordination.connections.redis.script_guard import HIDE_ABSENT_KEY, guarded
 from coordination.connections.redis.sentinel.pool import PrimaryPool
 from coordination.connections.redis.single_server_client import RedisServer
 from coordination.connections.redis.slots import slot_of, slot_of_key, with_prefix
-from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
+from coordination.exceptions import (
+    CoordinationError,
+    InvalidArgument,
+    OutcomeUnknown,
+    StoreUnavailable,
+)
 from coordination.kernel.settings.values import REDIS
 from coordination.runtime import clock, deadlines, isolated_run
 from coordination.runtime.isolated_run import UsedServer
@@ -57,6 +63,9 @@ SCAN_COUNT = 1_000
 
 class RedisStore:
     """One configured Redis server or cluster. Thread-safe, and safe after a fork."""
+
+    format_check: FormatCheck | None = None
+    """Set for a store of COORDINATION, until the server's storage format has passed."""
 
     def __init__(
         self, alias: str, location: str, *, options: Mapping[str, object] | None = None
@@ -237,7 +246,7 @@ class RedisStore:
         Return None, and send nothing, if no connection is idle or the current call has no time
         left. All commands go to the server of the first command's key.
         """
-        if not deadlines.cap_ms(1):
+        if not deadlines.cap_ms(1) or self._must_check_format():
             return None
         commands = self._renamed(commands)
         cluster = self._cluster
@@ -319,7 +328,41 @@ class RedisStore:
         prefix = self.wire_prefix
         return [with_prefix(prefix, command) for command in commands] if prefix else commands
 
+    def _must_check_format(self) -> bool:
+        return self.format_check is not None and not self.format_check.is_waived
+
+    def _check_format(self, until: float) -> None:
+        """Raise StoreUnavailable if the server has another storage format, or does not answer."""
+        check = self.format_check
+        if check is None or check.is_waived:
+            return
+        try:
+            if self._may_be_cluster:
+                self._route((("PING",),), until)
+            # One primary that is down must not stop the calls to the others.
+            limit = until if self._cluster is None else (clock.monotonic() + until) / 2
+            stamp = self._single_reply(self._route((("GET", REDIS_KEY),), limit))
+        except (StoreUnavailable, OutcomeUnknown) as error:
+            if self._cluster is not None:
+                stamp = None
+            elif isinstance(error, StoreUnavailable):
+                raise
+            else:
+                message = f"Redis store {self.alias!r} at {self.address}: nothing was sent"
+                raise StoreUnavailable(
+                    f"{message}, because the server did not report its format: {error.reason}.",
+                    store=self.alias,
+                    reason=error.reason,
+                ) from error
+        check.require(stamp, until)
+        self.format_check = None
+
     def _exchange(self, commands: Sequence[Command], until: float) -> list[Any]:
+        if self.format_check is not None:
+            self._check_format(until)
+        return self._route(commands, until)
+
+    def _route(self, commands: Sequence[Command], until: float) -> list[Any]:
         if self._store_prefix or isolated_run.current or per_test_namespace.current:  # saves a call
             commands = self._renamed(commands)
         if self._cluster is not None:
@@ -357,6 +400,7 @@ class RedisStore:
 
         In a cluster, all commands go to the server of `at_key`, or of the first command's key.
         """
+        self._check_format(until)
         commands = self._renamed(commands)
         if self._cluster is not None:
             (routed, *_) = commands if at_key is None else self._renamed([("EXISTS", at_key)])
@@ -365,6 +409,7 @@ class RedisStore:
 
     def _servers(self, until: float) -> Sequence[RedisServer]:
         """Return every primary of the Redis Cluster, or the single server outside a cluster."""
+        self._check_format(until)
         if self._may_be_cluster:
             self._exchange((("PING",),), until)
         return (self._server,) if self._cluster is None else self._cluster.primaries(until)

@@ -22,7 +22,7 @@ from django.db import connections
 from coordination import runtime
 from coordination.connections import database_bans
 from coordination.connections.database_errors import ErrorKind, classify
-from coordination.connections.django_db import database, patches, row_waits
+from coordination.connections.django_db import database, patches, row_waits, table_format
 from coordination.connections.django_db.row_waits import Subject
 from coordination.connections.sqlite.sidecar import (
     file_identity,
@@ -174,6 +174,7 @@ class DjangoFile:
             connection.ensure_connection()
         except django.db.DatabaseError as error:
             raise self._unavailable(error) from error
+        table_format.require(connection)
         return connection
 
     @contextmanager

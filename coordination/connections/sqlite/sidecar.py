@@ -17,6 +17,7 @@ from pathlib import Path
 
 from coordination import runtime
 from coordination.connections.database_errors import ErrorKind, classify
+from coordination.connections.format_stamps import FormatCheck
 from coordination.exceptions import NotSupportedByStore, OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock, deadlines
 from coordination.runtime.finalizers import quiet_at_exit
@@ -86,7 +87,7 @@ class Sidecar:
         schema: Sequence[str],
         *,
         application: int,
-        on_open: Callable[[sqlite3.Connection, float], None] | None = None,
+        format_check: FormatCheck | None = None,
     ) -> None:
         """Store the arguments, without opening the file.
 
@@ -95,13 +96,13 @@ class Sidecar:
             get_path: returns the file's current path, which a test may change.
             schema: the SQL of each schema version, applied in order.
             application: SQLite's application_id, which tells this file from other programs' files.
-            on_open: called with each new connection and the deadline, before its first use.
+            format_check: must pass before the file is opened.
         """
         self._store = store
         self._get_path = get_path
         self._schema = schema
         self._application = application
-        self._on_open = on_open
+        self._format_check = format_check
         # An RLock knows its owner, so a thread cannot release it without holding it. That matters
         # because a signal handler, such as Celery's soft time limit, may raise just before or after
         # acquiring.
@@ -176,6 +177,9 @@ class Sidecar:
             self._close()
 
     def _begin(self, until: float, begin: str) -> sqlite3.Connection:
+        if (check := self._format_check) is not None and not check.is_waived:
+            check.require(None, until)
+            self._format_check = None
         try:
             connection = self._open(until)
             retry_while_busy(lambda: connection.execute(begin), until)
@@ -204,8 +208,6 @@ class Sidecar:
         # which are on this host.
         connection.execute("PRAGMA synchronous = NORMAL")
         self._migrate(connection, until)
-        if self._on_open is not None:
-            self._on_open(connection, until)
         self._opened = file_identity(path)
         return connection
 

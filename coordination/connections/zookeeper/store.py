@@ -28,6 +28,7 @@ from kazoo.protocol.states import KazooState, KeeperState
 
 from coordination import runtime
 from coordination.connections import per_test_namespace
+from coordination.connections.format_stamps import ZOOKEEPER_NODE, FormatCheck
 from coordination.connections.zookeeper import kazoo_patches
 from coordination.connections.zookeeper.errors import (
     CONNECTION_ERRORS,
@@ -44,6 +45,7 @@ from coordination.connections.zookeeper.pending_replies import (
 )
 from coordination.connections.zookeeper.requests import (
     CheckVersion,
+    GetData,
     Multi,
     Request,
     decode_reply,
@@ -107,6 +109,9 @@ SessionListener = Callable[[SessionState], None]
 
 class ZooKeeperStore:
     """One configured ZooKeeper ensemble. Thread-safe, and safe after a fork."""
+
+    format_check: FormatCheck | None = None
+    """Set for a store of COORDINATION, until the ensemble's storage format has passed."""
 
     def __init__(
         self, alias: str, location: str, *, options: Mapping[str, object] | None = None
@@ -216,6 +221,16 @@ class ZooKeeperStore:
         self, until: float, *requests: Request, may_connect: bool = True
     ) -> list[Any]:
         """Like `execute`, for a step of an operation whose `deadline` is `until`."""
+        if (check := self.format_check) is not None and not check.is_waived:
+            read = GetData(self.root + ZOOKEEPER_NODE)
+            (node,) = self._exchange(until, (read,), may_connect=may_connect)
+            check.require(None if isinstance(node, Exception) else node[0], until)
+            self.format_check = None
+        return self._exchange(until, requests, may_connect=may_connect)
+
+    def _exchange(
+        self, until: float, requests: tuple[Request, ...], *, may_connect: bool
+    ) -> list[Any]:
         if sys.is_finalizing():
             raise self._not_connected()  # the thread that reads replies is gone
         session_client = self._connected_client(until, may_connect=may_connect)
@@ -249,6 +264,7 @@ class ZooKeeperStore:
             session_client is None
             or session_client.is_dead
             or not session_client.connected.is_set()
+            or (self.format_check is not None and not self.format_check.is_waived)
         ):
             return None
         session_client.check_unawaited()

@@ -17,6 +17,7 @@ class RegisterRow(models.Model):
 
     class Meta:
         db_table = "concord_register"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.period} {self.key} = {self.value}"
@@ -38,6 +39,7 @@ class AcceptorCell(models.Model):
 
     class Meta:
         db_table = "concord_acceptor_cell"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.period} {self.key}: {self.ballot} {self.value}, promised {self.promised}"
@@ -65,6 +67,7 @@ class ConsensusSeat(models.Model):
 
     class Meta:
         db_table = "concord_consensus_seat"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.role} {self.incarnation} v{self.version}"

@@ -77,6 +77,7 @@ class CounterRecord(models.Model):
 
     class Meta:
         db_table = "concord_counter_record"
+        default_permissions = ()
         verbose_name = _("counter")
         verbose_name_plural = _("counters")
         indexes = (
@@ -110,6 +111,7 @@ class CounterWatch(models.Model):
 
     class Meta:
         db_table = "concord_counter_watch"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.key} v{self.version}"

@@ -12,16 +12,11 @@ from typing import Any
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.query_plans import with_index_lookups
-from coordination.counters.core.events import change_kind
-from coordination.counters.core.types import DELETED
 from coordination.counters.observe import projection
 from coordination.counters.observe.projection import CounterRecordState
 from coordination.kernel.events import StoreEvent
-from coordination.observing import interventions
-from coordination.observing.interventions import intervention
 from coordination.observing.projections import RecordKeys
 
-_ACTIONS: Mapping[str, str] = {"counter.reset": "reset", DELETED: "deleted"}
 _COLUMNS: Mapping[str, str] = {
     "key": "text",
     "counter": "text",
@@ -96,10 +91,7 @@ SET (value, edition, changes, changed_at, feed_seq, rows, gap, last) = (
 WHERE key = ANY(%s::text[])
     AND (SELECT count(*) FROM concord_counter_record WHERE counter = r.key) > 1
 """
-CLEAR = (
-    Statement("DELETE FROM concord_counter_record"),
-    interventions.clear(projection.OBJECT),
-)
+CLEAR = (Statement("DELETE FROM concord_counter_record"),)
 
 
 class CounterProjection:
@@ -138,30 +130,15 @@ class CounterBatch:
     def __init__(self, records: dict[str, CounterRecordState]) -> None:
         self._records = records
         self._changed: set[str] = set()
-        self._interventions: dict[tuple[str, str], dict[str, Any]] = {}
-        """The rows of manual changes, by counter and op id."""
 
     def apply(self, events: Sequence[StoreEvent]) -> None:
-        """Update the counters' records with `events`, and collect operators' manual changes."""
+        """Update the counters' records with `events`."""
         for event in events:
             record = self._records.get(event.name)
             if record is None:
                 record = self._records[event.name] = projection.new_record(event)
             self._changed.add(event.name)
-            if event.actor and event.version > record.version:
-                self._add_intervention(record.counter, event)
             projection.apply(record, event)
-
-    def _add_intervention(self, counter: str, event: StoreEvent) -> None:
-        row = intervention(
-            event,
-            actor=event.actor,
-            action=_ACTIONS.get(change_kind(event.kind, event.data), "adjusted"),
-            name=counter,
-            reason=str(event.data.get("reason", "")),
-        )
-        # One manual action emits an event for every shard, but is logged once.
-        self._interventions.setdefault((counter, str(event.data.get("id", ""))), row)
 
     def row(self, event: StoreEvent) -> dict[str, Any] | None:
         """Return the record of the event's counter for the dashboard's feed, without internal
@@ -194,7 +171,7 @@ class CounterBatch:
                 Statement(ENSURE_FIRST_SHARD, (sharded,)),
                 *with_index_lookups(Statement(SUM_SHARDS, (sharded,))),
             ]
-        return statements + interventions.save(list(self._interventions.values()))
+        return statements
 
     def written(self) -> list[RecordKeys]:
         """Return the keys that select the `CounterRecord` rows of the counters in this batch.

@@ -21,6 +21,7 @@ class CounterRow(models.Model):
 
     class Meta:
         db_table = "concord_counter"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.name} = {self.value} v{self.version}"
@@ -65,6 +66,7 @@ class CounterAnswer(models.Model):
 
     class Meta:
         db_table = "concord_counter_answer"
+        default_permissions = ()
         indexes = [models.Index(fields=["until_us"], name="concord_counter_until")]
 
     def __str__(self) -> str:
@@ -85,6 +87,7 @@ class CounterHold(models.Model):
 
     class Meta:
         db_table = "concord_counter_hold"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.name} {self.amount:+d} for {self.branch}"
@@ -107,6 +110,7 @@ class CounterEvent(models.Model):
 
     class Meta:
         db_table = "concord_counter_event"
+        default_permissions = ()
         indexes = [models.Index(fields=["name", "version"], name="concord_counter_event_name")]
 
     def __str__(self) -> str:

@@ -71,12 +71,3 @@ def join_method(
     if spans_results and vendor == "sqlite":
         return JoinMethod.WRITE_LOCK
     return JoinMethod.NONE
-
-
-def may_join(place: MessagePlace, method: JoinMethod, *, is_of_earlier_release: bool) -> bool:
-    """Return whether a caller may rely on a task whose message is in this place."""
-    if place is MessagePlace.MAYBE_RESERVED and is_of_earlier_release:
-        # Concord 0.7 inserts a key after it has published the message, and its workers look for
-        # the key only once. This worker may already have found none, and so ignore a lock.
-        return method in (JoinMethod.AUTOCOMMIT, JoinMethod.TEST_CASE)
-    return place is not MessagePlace.MAYBE_GONE

@@ -56,7 +56,7 @@ class OverdueTasks:
         self._rescan_at = 0.0
 
     def report_missed_failures(self) -> None:
-        """Enqueue the `on_failure` of the tasks that an older worker has failed."""
+        """Enqueue the `on_failure` of the failed tasks whose worker has not."""
         is_rescan = clock.monotonic() >= self._rescan_at
         since = None if is_rescan else timezone.now() - RECENT
         failures.report_missed(since=since, using=self._using)

@@ -6,7 +6,7 @@ from typing import Final
 
 from django.conf import settings
 from django.db import connections
-from django.db.models import F, QuerySet
+from django.db.models import QuerySet
 
 from coordination import conf
 from coordination.connections.django_db.orm_isolation import read_committed
@@ -44,7 +44,7 @@ def read(names: Collection[str], *, using: str) -> dict[str, ScheduleRow]:
 def read_unretired(*, excluding: Collection[str], using: str) -> list[ScheduleRow]:
     """Return the rows, of any project, that are neither retired nor named in `excluding`."""
     rows = ScheduleRow.objects.using(using).exclude(pk__in=excluding)
-    return list(rows.exclude(retired_us__gt=F("confirmed_us")))
+    return list(rows.filter(retired_us=None))
 
 
 def own_project() -> str:
@@ -98,16 +98,15 @@ def confirm(names: Collection[str], *, at_us: int, using: str) -> None:
 def retire(row: ScheduleRow, *, at_us: int, using: str) -> None:
     """Mark a schedule as removed, unless a sweeper has confirmed it since it was read."""
     rows = ScheduleRow.objects.using(using).filter(confirmed_us=row.confirmed_us)
-    retired_us = max(at_us, row.confirmed_us + 1)  # the clock may have been set back
     with read_committed(using):
-        rows.filter(pk__in=_lock([row.pk], using)).update(retired_us=retired_us)
+        rows.filter(pk__in=_lock([row.pk], using)).update(retired_us=at_us)
 
 
 def supersede(row: ScheduleRow, *, at_us: int, using: str) -> None:
     """Retire a schedule, and confirm a timetable that keeps every running sweeper out."""
     with read_committed(using):
         _unchanged(row, using).filter(pk__in=_lock([row.pk], using)).update(
-            timetable=SUPERSEDED, next_run_us=NEVER_US, confirmed_us=at_us, retired_us=at_us + 1
+            timetable=SUPERSEDED, next_run_us=NEVER_US, confirmed_us=at_us, retired_us=at_us
         )
 
 
@@ -121,6 +120,7 @@ def set_paused(periodic: PeriodicTask, *, is_paused: bool, using: str) -> bool:
             is_paused=is_paused,
             timetable=str(periodic.timetable),
             confirmed_us=at_us,
+            retired_us=None,
             next_run_us=NEVER_US if is_paused else periodic.timetable.next_after(at_us),
             error="",
         )

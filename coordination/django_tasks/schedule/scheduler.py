@@ -2,7 +2,6 @@
 
 import logging
 import math
-import sys
 import threading
 from collections.abc import Iterable
 from typing import Final
@@ -14,7 +13,7 @@ from coordination.connections.database_errors import is_transient
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.schedule import planning, replacement, repository
 from coordination.django_tasks.schedule.declarations import PeriodicTask, periodic_tasks
-from coordination.django_tasks.schedule.tables import NEVER_US, SUPERSEDED, ScheduleRow
+from coordination.django_tasks.schedule.tables import SUPERSEDED, ScheduleRow
 from coordination.kernel.text_sanitizer import storable
 from coordination.observing.polling_loop import SAFETY_POLL_S, PollIntervals, run_loop
 from coordination.queues.app_modules import TASK_MODULES
@@ -92,7 +91,7 @@ class TaskScheduler:
             repository.register(periodic, at_us=now_us, using=self._using)
             return 0
         if row.is_paused:
-            return self._keep_paused(periodic, row, now_us)
+            return _seconds_to_next_run(periodic, now_us)  # it may have been resumed by then
         has_other_timetable = row.timetable != str(periodic.timetable)
         self._confirms |= has_other_timetable
         next_run_us = planning.planned_run(
@@ -110,11 +109,6 @@ class TaskScheduler:
             return self._skip(periodic, row, now_us, result_id)
         self._skipping.discard(row.pk)
         return self._enqueue(periodic, row, now_us)
-
-    def _keep_paused(self, periodic: PeriodicTask, row: ScheduleRow, now_us: int) -> float:
-        if row.next_run_us != NEVER_US:  # Concord 0.4 may have left such a row
-            self._reschedule(periodic, row, now_us, next_run_us=NEVER_US)
-        return _seconds_to_next_run(periodic, now_us)  # it may have been resumed by then
 
     def _skip(self, periodic: PeriodicTask, row: ScheduleRow, now_us: int, result_id: str) -> float:
         next_run_us = periodic.timetable.next_after(now_us)
@@ -207,8 +201,6 @@ class _UnnamedScheduleSuperseder:
 
 
 def _is_own(row: ScheduleRow) -> bool:
-    if row.project is None:  # written by Concord 0.4
-        return row.name.partition(".")[0] in sys.modules
     return row.project == repository.own_project()
 
 

@@ -40,7 +40,7 @@ class ScheduleRow(models.Model):
 
     class Meta:
         db_table = "concord_schedule"
-        default_permissions = ("view",)
+        default_permissions = ()
         verbose_name = _("schedule")
         verbose_name_plural = _("schedules")
 
@@ -49,8 +49,8 @@ class ScheduleRow(models.Model):
 
     @property
     def is_retired(self) -> bool:
-        """Whether the schedule was removed. Concord 0.4 confirms a row, but leaves the mark."""
-        return self.retired_us is not None and self.retired_us > self.confirmed_us
+        """Whether the schedule was removed."""
+        return self.retired_us is not None
 
     @property
     def run_ids(self) -> list[str]:

@@ -19,11 +19,9 @@ from coordination.django_tasks.core.unique_rules import (
     JoinMethod,
     MessagePlace,
     join_method,
-    may_join,
 )
 from coordination.django_tasks.message_body import TaskCall
 from coordination.django_tasks.row_encryption import converted_call
-from coordination.django_tasks.unique.keys import digest_of
 from coordination.django_tasks.unique.repository import DEADLINE_MS, Candidate, KeyRepository
 from coordination.exceptions import CoordinationError, DecryptionFailed
 from coordination.queues.api import Queue
@@ -152,8 +150,7 @@ class _UniqueCaller:
             if not expiry.is_fresh(call):
                 continue
             place = candidate.place or _ask_store(self._request.queue, candidate.id)
-            is_earlier = digest_of(call) is None
-            if not may_join(place, self._method, is_of_earlier_release=is_earlier):
+            if place is MessagePlace.MAYBE_GONE:
                 continue
             if self._keep_back(candidate):
                 return WaitingTask(candidate.id, call)

@@ -12,7 +12,7 @@ from coordination.django_tasks.core.unique_rules import (
     Urgency,
     join_window,
 )
-from coordination.django_tasks.message_body import ENCODED, UNIQUE, TaskCall
+from coordination.django_tasks.message_body import ENCODED, TaskCall
 from coordination.exceptions import InvalidName
 from coordination.kernel.name_templates import NameTemplate
 from coordination.security import encryption
@@ -43,12 +43,6 @@ def key_digest(
         # A plain hash would confirm a guess of an encrypted argument.
         data = encryption.cipher(key_id).encrypt(_FIXED_NONCE, data, b"task:unique")
     return sha256(data).hexdigest()
-
-
-def digest_of(call: TaskCall) -> str | None:
-    """Return the digest in a unique task's call. Concord 0.7 did not save it there."""
-    digest = call.get(UNIQUE)
-    return digest if isinstance(digest, str) else None
 
 
 def urgency_of(call: TaskCall) -> Urgency:

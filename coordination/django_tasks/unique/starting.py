@@ -11,7 +11,6 @@ from coordination.django_tasks.framework import InvalidTask
 from coordination.django_tasks.message_body import ENCODED, UNIQUE
 from coordination.django_tasks.remote_results import REPLY_TO
 from coordination.django_tasks.tables import TaskRow
-from coordination.django_tasks.unique.keys import digest_of
 from coordination.django_tasks.unique.repository import KeyRepository
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.core.resent_ids import original_of
@@ -46,7 +45,7 @@ def postpone_if_held(attempt: HandlerAttempt, *, using: str) -> bool:
 
 def reopen_if_unstarted(row: TaskRow, *, using: str) -> None:
     """Let callers join a unique task again, if the start of its first attempt was undone."""
-    if digest_of(row.call) is None or row.started_at is not None or row.retries:
+    if UNIQUE not in row.call or row.started_at is not None or row.retries:
         return
     try:
         retry_during_outage(partial(KeyRepository(using).insert, row.pk, row.call), using=using)

@@ -151,7 +151,6 @@ def _problem(
         "has_workers": has_workers,
         "count": failure.failed,
         "attempts": failure.attempts,
-        "percent": round(100 * failure.failed / failure.attempts),  # for earlier releases
         "affected": affected[: thresholds.AFFECTED_MAX],
     }
     return RawProblem(
@@ -177,7 +176,7 @@ def _describe(title: Text, _subject: str, params: Params) -> ProblemDescription:
     effect = format_lazy(
         _("{failed:,} of the last {attempts:,} attempts have failed."),
         failed=failed,
-        attempts=params.get("attempts") or 100 * failed // params.get("percent", 100),
+        attempts=params.get("attempts", failed),
     )
     query = {"range": "15m"} | ({"name": names[0]} if len(names) == 1 else {})
     return ProblemDescription(

@@ -115,8 +115,6 @@ def _partly_failing_queue(key: str, failing: Sequence[FailingWork]) -> RawProble
         params={
             "awaiting_retry": sum(len(work.messages) for work in failing),
             "is_lasting": worst.is_lasting,
-            "failed": len(worst.messages),  # this and the next are for earlier releases
-            "attempts": len(worst.messages),
             "task": name_list(list(names)),
             "error": worst.error,
             "affected": [AffectedObject("queue", key, queue_name(key))],

@@ -1,6 +1,6 @@
 """Finds and describes the final steps and failure handlers that are due, but not enqueued.
 
-They share the outbox's cause, because Concord 0.7 cannot read an incident with a new one.
+They share the outbox's cause, under which their incidents are stored.
 """
 
 from collections import defaultdict

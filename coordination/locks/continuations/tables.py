@@ -67,6 +67,7 @@ class Continuation(models.Model):
 
     class Meta:
         db_table = "concord_continuation"
+        default_permissions = ()
         indexes = (
             models.Index(fields=("created_at",), condition=_OPEN, name="concord_continuation_open"),
             models.Index(

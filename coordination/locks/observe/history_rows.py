@@ -15,7 +15,6 @@ from coordination.kernel.timestamps import us_to_iso
 from coordination.locks.observe import projection
 from coordination.locks.observe.projection import GrantChange, GrantChanges
 from coordination.locks.observe.record_state import LockRecordState, optional_iso
-from coordination.observing.interventions import intervention
 from coordination.observing.projections import sample_size
 
 VICTIM_EVENTS = ("lock.gave_up", "lock.released")
@@ -25,7 +24,6 @@ Such a request normally leaves the wait queue (`lock.gave_up`). If it had just b
 it releases the lock instead (`lock.released`).
 """
 YOUNGEST = "youngest"
-ACTIONS = {"lock.forced": "force_release", "lock.revoke_asked": "request_revoke"}
 REFUSED = "lock.release_refused"
 SAMPLE_PERIOD_US = 10_000_000
 """A grant without a row is counted in the row of a grant from the same period of this length.
@@ -115,38 +113,6 @@ def deadlock_row(record: LockRecordState, event: StoreEvent) -> dict[str, Any] |
     }
 
 
-def intervention_row(record: LockRecordState, event: StoreEvent) -> dict[str, Any] | None:
-    """Return the history row for an event that an operator's action caused, or else None.
-
-    An action on several lock holders causes one event for each holder, but only the first event
-    gets a row.
-    """
-    details = _details(event)
-    actor = details.get("actor") or event.actor
-    if event.kind not in ACTIONS or not actor or _continues_previous_action(record, event):
-        return None
-    return intervention(
-        event,
-        actor=actor,
-        action=ACTIONS[event.kind],
-        name=event.name,
-        reason=details.get("reason") or "",
-    )
-
-
 def _details(event: StoreEvent) -> Mapping[str, Any]:
     details = event.data.get("said", event.data)
     return details if isinstance(details, Mapping) else {}
-
-
-def _continues_previous_action(record: LockRecordState, event: StoreEvent) -> bool:
-    """Return whether this event and the previous one come from the same operator action.
-
-    A forced release or a revoke request causes one event for each holder of the lock.
-    """
-    if event.kind == "lock.forced":
-        return (record.last_end, record.changed_us) == (projection.FORCED, event.at_us)
-    id_, revoked_us = event.data.get("id", ""), event.data.get("at_latest")
-    return id_ in record.holders and any(
-        each.id != id_ and each.revoked_us == revoked_us for each in record.holders.values()
-    )

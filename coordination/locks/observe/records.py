@@ -97,6 +97,7 @@ class LockRecord(PackableRecord):
 
     class Meta:
         db_table = "concord_lock_record"
+        default_permissions = ()
         verbose_name = _("lock")
         verbose_name_plural = _("locks")
         indexes = (
@@ -162,6 +163,7 @@ class LockGrant(PackableRecord):
 
     class Meta:
         db_table = "concord_lock_grant"
+        default_permissions = ()
         verbose_name = _("lock history entry")
         verbose_name_plural = _("lock history")
         constraints = (
@@ -204,6 +206,7 @@ class LockRefusal(models.Model):
 
     class Meta:
         db_table = "concord_lock_refusal"
+        default_permissions = ()
         indexes = (
             models.Index(fields=("key", "-at"), name="concord_lockrefusal_key"),
             models.Index(fields=("at",), name="concord_lockrefusal_at"),
@@ -226,6 +229,7 @@ class LockDeadlock(models.Model):
 
     class Meta:
         db_table = "concord_lock_deadlock"
+        default_permissions = ()
         indexes = (models.Index(fields=("-at",), name="concord_lockdeadlock_at"),)
 
     def __str__(self) -> str:
@@ -245,6 +249,7 @@ class LockWatch(models.Model):
 
     class Meta:
         db_table = "concord_lock_watch"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.key} v{self.version}"

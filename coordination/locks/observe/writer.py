@@ -15,16 +15,13 @@ from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
 from coordination.locks.observe import projection
 from coordination.locks.observe.history_rows import (
-    ACTIONS,
     REFUSED,
     deadlock_row,
     grant_rows,
-    intervention_row,
     refusal_row,
 )
 from coordination.locks.observe.record_state import LockRecordState
 from coordination.locks.observe.records import LockGrant, LockRecord
-from coordination.observing import interventions
 from coordination.observing.projections import RecordKeys
 from coordination.observing.storage import record_moves
 
@@ -118,12 +115,6 @@ CLEAR = (
     *record_moves.clear(LockGrant.packing),
     Statement("DELETE FROM concord_lock_refusal WHERE what = 'release'"),
     Statement("DELETE FROM concord_lock_deadlock"),
-    # Keep interventions whose event was pruned, because they cannot be rebuilt.
-    Statement("""
-        DELETE FROM concord_intervention i USING concord_event_row e
-        WHERE i.object = 'lock' AND e.id = i.event_id
-            AND e.kind IN ('lock.forced', 'lock.revoke_asked')
-    """),
 )
 # Use ARRAY(), because PostgreSQL may rerun an IN subquery for each row of the table.
 _PRUNE = """
@@ -179,7 +170,6 @@ class LockBatch:
         self._grants: projection.GrantChanges = {}
         self._refusals: list[dict[str, Any]] = []
         self._deadlocks: list[dict[str, Any]] = []
-        self._interventions: list[dict[str, Any]] = []
 
     def apply(self, events: Sequence[StoreEvent]) -> None:
         """Update the locks' records with `events`, and collect their history rows."""
@@ -188,7 +178,7 @@ class LockBatch:
             if record is None:
                 record = self._records[event.name] = projection.new_record(event)
             self._changed.add(event.name)
-            if event.kind == REFUSED or event.kind in ACTIONS or "deadlock" in event.data:
+            if event.kind == REFUSED or "deadlock" in event.data:
                 self._add_history_rows(record, event)
             projection.apply(record, event, self._grants)
 
@@ -196,7 +186,6 @@ class LockBatch:
         for rows, row in (
             (self._refusals, refusal_row(record, event)),
             (self._deadlocks, deadlock_row(record, event)),
-            (self._interventions, intervention_row(record, event)),
         ):
             if row is not None:
                 rows.append(row)
@@ -218,7 +207,6 @@ class LockBatch:
         return [
             *(Statement(sql, (json.dumps(rows),)) for sql, rows in tables if rows),
             *record_moves.supersede(LockRecord.packing, self._changed & self._loaded),
-            *interventions.save(self._interventions),
         ]
 
     def written(self) -> list[RecordKeys]:

@@ -32,6 +32,7 @@ class LockRow(models.Model):
 
     class Meta:
         db_table = "concord_lock"
+        default_permissions = ()
         verbose_name = "stored lock"
         constraints = [models.UniqueConstraint(fields=["kind", "name"], name="concord_lock_name")]
 
@@ -68,6 +69,7 @@ class LockClaim(models.Model):
 
     class Meta:
         db_table = "concord_lock_claim"
+        default_permissions = ()
         verbose_name = "claim"
         indexes = [
             models.Index(
@@ -104,6 +106,7 @@ class LockAnswer(models.Model):
 
     class Meta:
         db_table = "concord_lock_answer"
+        default_permissions = ()
         verbose_name = "answer"
         indexes = [models.Index(fields=["until_us"], name="concord_lock_answer_until")]
 
@@ -122,6 +125,7 @@ class LockFloor(models.Model):
 
     class Meta:
         db_table = "concord_lock_floor"
+        default_permissions = ()
         verbose_name = "floor"
 
     def __str__(self) -> str:

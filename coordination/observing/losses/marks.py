@@ -92,7 +92,7 @@ class SqliteMarks(Marks):
     reading: Callable[[int], AbstractContextManager[Connection]]
     writing: Callable[[int], AbstractContextManager[Connection]]
     creates_table: bool = False
-    """True for the lock file: earlier releases would reject a new version of its schema."""
+    """True for the lock file, whose schema lacks the table."""
 
     def read(self, part: str, state: MarkState) -> MarkReading:
         with self.reading(DEADLINE_MS) as db:

@@ -38,9 +38,9 @@ _UNSTORABLE: Final = ("\\u0000", "\\ud", "NaN", "Infinity")
 def insert_events(events: Sequence[StoreEvent], guessed_end: int | None = None) -> list[Statement]:
     """Return the statements that store events of one object type, which are in feed order.
 
-    Many events are packed into one row. Only an operator's action gets a row of its own, because an
-    `Intervention` refers to it by id. Values that PostgreSQL cannot store, such as NaN, are
-    replaced in `events` by text, because a failing insert would block all later events.
+    Many events are packed into one row. Only an operator's action gets a row of its own. Values
+    that PostgreSQL cannot store, such as NaN, are replaced in `events` by text, because a failing
+    insert would block all later events.
 
     The observer guesses the events' feed positions (`seq`) before it reserves the real ones. For
     such events, `guessed_end` is the guessed position of the last event in the database

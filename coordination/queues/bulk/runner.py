@@ -157,10 +157,7 @@ def _apply_step(row: QueueSweep, *, repeatable: bool) -> CoordinationError | Non
         _record_failure(row, error, repeatable=repeatable)
         return error
     row.done, row.steps = row.done + result.done, row.steps + 1
-    if row.chosen_cursor is None:
-        row.cursor = result.cursor
-    else:
-        row.chosen_cursor = result.cursor or ""
+    row.cursor = result.cursor
     row.error, row.failures, row.due_at = "", 0, Now()
     if result.cursor is None or row.done >= row.at_most:
         row.state = BulkState.DONE
@@ -186,9 +183,8 @@ def _call_store(row: QueueSweep) -> BulkStepResult:
         "op": for_step(row.op, row.steps),
         "metadata": {"actor": row.actor, "reason": row.reason},
     }
-    if row.chosen_cursor is not None:
-        step |= {"limit": STEP_SIZE, "cursor": row.chosen_cursor or None}
-        keys = _chosen(row.op, row.began_at)
+    if (keys := _chosen(row.op, row.began_at)) is not None:
+        step |= {"limit": STEP_SIZE, "cursor": row.cursor}
         return store.transfer(source, keys, to=to, dead_letters_of=failed_in, **step)
     step |= {"limit": min(STEP_SIZE, row.at_most - row.done), "cursor": row.cursor}
     if to is None:
@@ -197,10 +193,10 @@ def _call_store(row: QueueSweep) -> BulkStepResult:
 
 
 @lru_cache(maxsize=4)
-def _chosen(op: str, began_at: datetime) -> list[MessageKey]:
-    """Return an operation's chosen messages, which are too many to load again for each step."""
+def _chosen(op: str, began_at: datetime) -> list[MessageKey] | None:
+    """Return an operation's chosen messages, if any. They are too many to load for each step."""
     row = QueueSweep.objects.using(_using()).get(op=op, began_at=began_at)
-    return [(seq, id_) for seq, id_ in json.loads(row.chosen or "[]")]
+    return None if row.chosen is None else [(seq, id_) for seq, id_ in json.loads(row.chosen)]
 
 
 def _record_failure(row: QueueSweep, error: CoordinationError, *, repeatable: bool) -> None:

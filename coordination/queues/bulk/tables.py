@@ -62,10 +62,8 @@ class QueueSweep(models.Model):
     # The store's position for the next step. It excludes messages published after the first step.
     cursor = models.TextField(null=True)
     # If the operation covers only chosen messages: a JSON list of their sequence numbers and ids,
-    # kept until the operation is over, and the position in place of `cursor`. `cursor` then selects
-    # no message, because a process of an earlier release would apply it to the whole queue.
+    # kept until the operation is over. `cursor` is then a position in that list.
     chosen = models.TextField(null=True)
-    chosen_cursor = models.TextField(null=True)
     state = models.TextField(choices=[(state.value, state.value) for state in BulkState])
     # The error of the last step, if it failed.
     error = models.TextField(default="")
@@ -84,6 +82,7 @@ class QueueSweep(models.Model):
 
     class Meta:
         db_table = "concord_queue_sweep"
+        default_permissions = ()
         verbose_name = _("bulk operation")
         verbose_name_plural = _("bulk operations")
         indexes = (

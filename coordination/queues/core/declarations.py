@@ -3,7 +3,7 @@
 An option takes the first of these values:
 
 1. the one in the consumer's code, that is `@consumer` or the task backend's OPTIONS;
-2. the one that `queue()`, `redeclare()` or an earlier release has saved;
+2. the one that `queue()` or `redeclare()` has saved;
 3. the default, from the settings of the process that uses the queue.
 
 The consumer's values never overwrite the saved ones. See docs/decisions/0066.
@@ -13,7 +13,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from coordination.exceptions import InvalidArgument
+from coordination.exceptions import InvalidArgument, StoreUnavailable
+from coordination.kernel import storage_format
 from coordination.queues.core.types import Declaration, SavedOptions
 
 Fields = Mapping[str, Any]
@@ -30,7 +31,7 @@ OPTION_NAMES = {
 }
 """Maps each `Declaration` field to the name of its `queue()` option."""
 REQUIRED_FIELDS = ("visibility_ms", "max_attempts", "dead_letter", "max_length")
-"""The fields that earlier releases know, and expect in every saved declaration."""
+"""The fields that every saved declaration has."""
 SETTING_FIELDS = ("visibility_ms", "max_attempts", "backoff_ms", "backoff_max_ms")
 """The fields whose default is a setting."""
 
@@ -144,21 +145,6 @@ def require_match(
     return declared
 
 
-def stale_fields(declared: Declaration, *, defaults: Fields, in_code: Fields | None) -> list[str]:
-    """Return the fields in which a value from an earlier release overrides a different setting."""
-    saved = declared.saved
-    if in_code is None:
-        in_code = saved.consumer or {}
-    ignored = {*saved.is_set, *in_code}
-    if declared.dead_letter is None:
-        ignored.add("max_attempts")  # such a queue retries forever
-    return [
-        field
-        for field, value in saved.values.items()
-        if field not in ignored and value != defaults.get(field, value)
-    ]
-
-
 def values_of(declared: Declaration) -> dict[str, Any]:
     """Return the value that applies for each option."""
     return {field: getattr(declared, field) for field in OPTION_NAMES}
@@ -175,10 +161,17 @@ def to_fields(declared: Declaration) -> dict[str, Any]:
 
 
 def from_fields(fields: Mapping[str, Any]) -> SavedOptions:
-    """Parse the dict that a store has saved, ignoring keys from newer Concord releases."""
+    """Parse the dict that a store has saved, ignoring keys from newer Concord releases.
+
+    Raises StoreUnavailable for an older format, as in a Redis that was restored from a backup.
+    """
+    values, is_set = _known(fields), fields.get("is_set", {})
+    if not values.keys() <= is_set.keys():
+        message = "A queue's saved options have an older storage format. Run manage.py migrate."
+        raise StoreUnavailable(message, reason=storage_format.REASON)
     return SavedOptions(
-        values=_known(fields),
-        is_set=fields.get("is_set", {}),
+        values=values,
+        is_set=is_set,
         consumer=_known(fields["consumer"]) if "consumer" in fields else None,
         ever_in_code=tuple(fields.get("ever_in_code", ())),
     )
@@ -196,7 +189,7 @@ def _fixed_defaults(name: str) -> Fields:
 
 
 def _set_values(saved: SavedOptions) -> Fields:
-    return {field: value for field, value in saved.values.items() if saved.is_set.get(field, True)}
+    return {field: value for field, value in saved.values.items() if saved.is_set[field]}
 
 
 def _binding(declared: Declaration, given: Fields, in_code: Fields | None) -> Fields:

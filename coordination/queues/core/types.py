@@ -65,9 +65,9 @@ class SavedOptions:
     """A queue's options as its store holds them. The keys are field names of `Declaration`."""
 
     values: Mapping[str, Any] = field(default_factory=dict)
-    """The values from the first use or `redeclare()`. Earlier releases read only these."""
+    """The values from the first use or `redeclare()`."""
     is_set: Mapping[str, bool] = field(default_factory=dict)
-    """Whether each value was chosen or is only a default. Earlier releases did not save this."""
+    """Whether each value was chosen or is only a default."""
     consumer: Mapping[str, Any] | None = None
     """The options in the code of the consumer that started last, or None if none had any."""
     ever_in_code: tuple[str, ...] = ()

@@ -17,7 +17,6 @@ from typing import Any, Final
 from coordination.kernel import text_sanitizer
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import us_to_iso
-from coordination.observing.interventions import intervention
 from coordination.observing.projections import sample_size
 from coordination.queues.core.choices import MessageRecordState
 from coordination.queues.core.events import queue_key_of_event
@@ -320,39 +319,4 @@ _CHANGES: Final[Mapping[str, _Change]] = {
     "message.purged": _on_left(MessageRecordState.PURGED),
     "message.moved": _on_left(MessageRecordState.MOVED),
     "message.refused": _on_stale_receipt,
-}
-
-
-def intervention_row(event: StoreEvent) -> dict[str, Any] | None:
-    """Return an `Intervention` row if the event is an operator's pause, resume, purge,
-    move or redrive. Return None for any other event.
-
-    The row includes the op id that all steps of a bulk operation share.
-    """
-    metadata = event.data.get("said")
-    if event.kind not in _ACTIONS or not isinstance(metadata, dict):
-        return None
-    actor = metadata.get("actor") or event.actor
-    if not actor:
-        return None
-    action = _ACTIONS[event.kind]
-    if action == "pause" and not any(
-        int(event.data[field_name]) for field_name in ("publishing", "consuming")
-    ):
-        action = "resume"
-    row = intervention(
-        event,
-        actor=actor,
-        action=action,
-        name=queue_key_of_event(event.name),
-        reason=metadata.get("reason") or "",
-    )
-    return row | {"op": str(event.data.get("op", "")).partition("-")[0] or str(event.id)}
-
-
-_ACTIONS: Final = {
-    "queue.paused": "pause",
-    "message.purged": "purge",
-    "message.moved": "move",
-    "message.redriven": "redrive",
 }

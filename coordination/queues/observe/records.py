@@ -132,6 +132,7 @@ class QueueRecord(models.Model):
 
     class Meta:
         db_table = "concord_queue_record"
+        default_permissions = ()
         verbose_name = _("queue")
         verbose_name_plural = _("queues")
         indexes = (
@@ -197,6 +198,7 @@ class QueueBucket(models.Model):
 
     class Meta:
         db_table = "concord_queue_bucket"
+        default_permissions = ()
         constraints = (
             models.UniqueConstraint(fields=("key", "start"), name="concord_queuebucket_once"),
         )
@@ -265,6 +267,7 @@ class MessageRecord(PackableRecord):
 
     class Meta:
         db_table = "concord_message_record"
+        default_permissions = ()
         verbose_name = _("message")
         verbose_name_plural = _("messages")
         constraints = (
@@ -291,6 +294,7 @@ class QueueWatch(models.Model):
 
     class Meta:
         db_table = "concord_queue_watch"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return self.key
@@ -318,6 +322,7 @@ class WatchedMessage(models.Model):
 
     class Meta:
         db_table = "concord_queue_watched"
+        default_permissions = ()
         constraints = (
             models.UniqueConstraint(fields=("key", "message"), name="concord_queuewatched_once"),
         )

@@ -12,7 +12,6 @@ from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.query_plans import with_index_lookups
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import us_to_iso
-from coordination.observing import interventions
 from coordination.observing.projections import RecordKeys
 from coordination.observing.storage import record_moves
 from coordination.observing.storage.record_format import BATCHES
@@ -121,19 +120,6 @@ _LOCK_MESSAGES: Final = """
 SELECT count(*) FROM unnest(%s::text[]) AS x(id), LATERAL (
     SELECT FROM concord_message_record WHERE message = x.id FOR KEY SHARE) r
 """
-# Record one intervention for all steps of a bulk operation.
-SAVE_INTERVENTIONS: Final = """
-INSERT INTO concord_intervention (event_id, at, actor, action, object, name, reason)
-SELECT DISTINCT ON (x.name, x.op) x.event_id, x.at, x.actor, x.action, x.object, x.name, x.reason
-FROM jsonb_to_recordset(%s::jsonb) AS x(event_id bigint, at timestamptz, actor text, action text,
-    object text, name text, reason text, op text)
-WHERE NOT EXISTS (
-    SELECT FROM concord_intervention i JOIN concord_event_row e ON e.id = i.event_id
-    WHERE i.object = x.object AND i.name = x.name AND i.action = x.action
-        AND i.at > x.at - interval '1 hour' AND split_part(e.data->>'op', '-', 1) = x.op)
-ORDER BY x.name, x.op, x.event_id
-ON CONFLICT (event_id) DO NOTHING
-"""
 
 # Sampled columns are kept, because events cannot rebuild them.
 CLEAR: Final = (
@@ -142,7 +128,6 @@ CLEAR: Final = (
         "SET feed_seq = 0, event_at = NULL, events = 0, retried = 0, refused = 0"
     ),
     *record_moves.clear(MessageRecord.packing),
-    interventions.clear(OBJECT),
 )
 # Delete the oldest rows first, but keep old messages that changed recently. Use ARRAY(), because
 # PostgreSQL may rerun an IN subquery per row and lock different rows.
@@ -241,18 +226,14 @@ class QueueBatch:
     def statements(self) -> list[Statement]:
         """Return the SQL statements that save the effects of the events.
 
-        They update the `QueueRecord`, `MessageRecord` and `Intervention` tables.
+        They update the `QueueRecord` and `MessageRecord` tables.
         """
         # Sort by key, so that two writers cannot deadlock.
         queues = sorted(self._events.items())
-        actions = (projection.intervention_row(event) for _, events in queues for event in events)
         # Messages keep their order of arrival, so that row ids reflect it.
         histories = projection.fold([events for _, events in queues])
-        tables = (
-            (SAVE_QUEUES, [_queue_row(key, events) for key, events in queues]),
-            (SAVE_INTERVENTIONS, [row for row in actions if row is not None]),
-        )
-        statements = [Statement(sql, (json.dumps(rows),)) for sql, rows in tables if rows]
+        rows = [_queue_row(key, events) for key, events in queues]
+        statements = [Statement(SAVE_QUEUES, (json.dumps(rows),))] if rows else []
         if histories:
             messages = json.dumps([history.as_row() for history in histories])
             ids = [history.message for history in histories]

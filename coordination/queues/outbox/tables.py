@@ -44,6 +44,7 @@ class OutboxMessage(models.Model):
 
     class Meta:
         db_table = "concord_outbox"
+        default_permissions = ()
         constraints = (
             models.UniqueConstraint(fields=("op", "number"), name="concord_outbox_once"),
         )

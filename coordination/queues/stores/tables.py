@@ -41,6 +41,7 @@ class QueueRow(models.Model):
 
     class Meta:
         db_table = "concord_queue"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return self.name
@@ -78,6 +79,7 @@ class QueueMessage(models.Model):
 
     class Meta:
         db_table = "concord_queue_message"
+        default_permissions = ()
         # Every state change writes to each index, so indexes for rare cases are partial. All but
         # the primary key contain an expression, so that each statement selects its index
         # explicitly: the planner's statistics often describe an empty queue. The group condition is
@@ -140,6 +142,7 @@ class QueueTally(models.Model):
 
     class Meta:
         db_table = "concord_queue_tally"
+        default_permissions = ()
         indexes = (models.Index(fields=("queue_id",), name="concord_queue_tally_queue"),)
 
     def __str__(self) -> str:
@@ -161,6 +164,7 @@ class QueueAnswer(models.Model):
 
     class Meta:
         db_table = "concord_queue_answer"
+        default_permissions = ()
         indexes = (models.Index(fields=("until_us",), name="concord_queue_answer_until"),)
 
     def __str__(self) -> str:
@@ -181,6 +185,7 @@ class QueueDedup(models.Model):
 
     class Meta:
         db_table = "concord_queue_dedup"
+        default_permissions = ()
         indexes = (models.Index(fields=("until_us",), name="concord_queue_dedup_until"),)
 
     def __str__(self) -> str:
@@ -198,6 +203,7 @@ class QueueWaiter(models.Model):
 
     class Meta:
         db_table = "concord_queue_waiter"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return self.op
@@ -217,6 +223,7 @@ class QueueHold(models.Model):
 
     class Meta:
         db_table = "concord_queue_hold"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.messages} for {self.branch}"
@@ -234,6 +241,7 @@ class QueueEvent(models.Model):
 
     class Meta:
         db_table = "concord_queue_event"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.kind} {self.name}"

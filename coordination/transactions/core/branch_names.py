@@ -3,8 +3,6 @@
 A name is all that is visible of an undecided commit, so it says where the decision is:
 
     cd:<gid>:<seq>:<decider's identity>:<limit in ms>:<flags>:<tags of the aliases>:<label>
-
-Earlier releases act only on names that begin with `cc:`.
 """
 
 import hashlib

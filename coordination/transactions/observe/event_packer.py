@@ -34,7 +34,7 @@ SELECT %s, 0, '' WHERE NOT EXISTS (SELECT FROM concord_cursor WHERE name = %s)
 ON CONFLICT DO NOTHING"""
 _POSITION: Final = f"SELECT seq FROM concord_cursor WHERE name = '{CURSOR}'"  # noqa: S608
 _LOCK_CURSOR: Final = f"{_POSITION} AND seq = %s FOR UPDATE SKIP LOCKED"
-# An `Intervention` refers to the row of an operator's event.
+# An operator's event keeps its row, as in `observing/storage/writing.py`.
 _PAGE: Final = f"""
 SELECT e.id, e.seq,
     t.is_audited AND e.kind <> '{OPERATOR_EVENT}' AND e.at > now() - %s * interval '1 millisecond'

@@ -40,6 +40,7 @@ class TransactionRecord(PackableRecord):
 
     class Meta:
         db_table = "concord_transaction_record"
+        default_permissions = ()
         indexes = (
             models.Index(fields=("-begun_at", "-gid"), name="concord_txrecord_begun"),
             models.Index(fields=("state", "-begun_at"), name="concord_txrecord_state"),
@@ -83,6 +84,7 @@ class RollUp(models.Model):
 
     class Meta:
         db_table = "concord_rollup"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.bucket:%H:%M:%S}"

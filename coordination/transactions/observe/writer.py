@@ -13,8 +13,7 @@ from typing import Any
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
-from coordination.observing import interventions, metric_totals
-from coordination.observing.interventions import intervention
+from coordination.observing import metric_totals
 from coordination.observing.projections import RecordKeys
 from coordination.observing.storage import record_moves
 from coordination.transactions.endings import statements as count_statements
@@ -69,7 +68,6 @@ CLEAR = (
     Statement("DELETE FROM concord_rollup"),
     Statement("DELETE FROM concord_total WHERE starts_with(name, %s)", (TOTALS,)),
     count_statements.CLEAR_OBSERVED,
-    interventions.clear("transaction"),
 )
 
 PRUNE = "DELETE FROM concord_rollup WHERE bucket < now() - %s * interval '1 day'"
@@ -153,10 +151,7 @@ class TransactionBatch:
             )
         if counts := ending_counts.count(self._applied):
             statements += count_statements.add_observed(counts)
-        operator_actions = [
-            _intervention(event) for event, _ in self._applied if event.kind == OPERATOR_EVENT
-        ]
-        return statements + interventions.save(operator_actions)
+        return statements
 
     def written(self) -> list[RecordKeys]:
         """Return the gids of the changed records."""
@@ -172,14 +167,3 @@ def _record(row: Sequence[Any]) -> ProjectedTransaction:
     values = dict(zip(COLUMNS, row, strict=True))
     values["branches"] = database.load_json(values["branches"])
     return ProjectedTransaction.from_row(values)
-
-
-def _intervention(event: StoreEvent) -> dict[str, Any]:
-    data = event.data
-    return intervention(
-        event,
-        actor=data.get("actor") or event.actor,
-        action=data.get("action") or "",
-        name=event.name,
-        reason=data.get("reason") or "",
-    )

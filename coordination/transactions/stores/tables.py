@@ -69,11 +69,9 @@ class Transaction(models.Model):
 
     class Meta:
         db_table = "concord_transaction"
+        default_permissions = ()
         verbose_name = _("transaction")
         verbose_name_plural = _("transactions")
-        permissions = [
-            ("resolve_transaction", "Can retry and resolve transactions in doubt"),
-        ]
         indexes = [
             models.Index(
                 fields=["next_at"],
@@ -138,6 +136,7 @@ class Branch(models.Model):
 
     class Meta:
         db_table = "concord_branch"
+        default_permissions = ()
         verbose_name = _("transaction branch")
         verbose_name_plural = _("transaction branches")
         constraints = [
@@ -166,6 +165,7 @@ class Witness(models.Model):
 
     class Meta:
         db_table = "concord_witness"
+        default_permissions = ()
         verbose_name_plural = "witnesses"
 
     def __str__(self) -> str:
@@ -209,6 +209,7 @@ class Barrier(models.Model):
 
     class Meta:
         db_table = "concord_barrier"
+        default_permissions = ()
         constraints = [
             models.UniqueConstraint(fields=["branch_gid", "op"], name="concord_barrier_op"),
         ]

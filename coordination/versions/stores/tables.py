@@ -16,6 +16,7 @@ class OptimisticValue(models.Model):
 
     class Meta:
         db_table = "concord_optimistic"
+        default_permissions = ()
 
     def __str__(self) -> str:
         return f"{self.name} v{self.version}"

@@ -11,7 +11,7 @@ from django.views.decorators.http import require_http_methods
 
 from coordination.admin_base.access import missing_permission, refusal_cause
 from coordination.audit.actions import Action
-from coordination.audit.permissions import VIEW_DASHBOARD
+from coordination.audit.permissions import VIEW_DASHBOARD, may_view
 from coordination.translatable import Text
 from examples.bank.crash.drill import FAILPOINTS, Drill
 from examples.bank.crash.emptied_queue import EmptiedQueue
@@ -92,7 +92,7 @@ def failed_task(request: HttpRequest) -> HttpResponse:
 
 def _refusal(request: HttpRequest, repair: Action) -> Text | None:
     """Return why the request is refused. Only a user who may repair a fault may cause it."""
-    if not VIEW_DASHBOARD.is_held_by(request.user):
+    if not may_view(request.user, VIEW_DASHBOARD):
         return missing_permission(VIEW_DASHBOARD)
     return refusal_cause(request.user, repair) if request.method == "POST" else None
 

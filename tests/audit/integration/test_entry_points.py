@@ -45,34 +45,34 @@ pytestmark = WITH_LEDGERS
 REASON, ADDRESS, NAME = "the incident is OPS-4410", "192.0.2.7", "entry-points"
 OPERATOR, RESOLVER = "concord_operator", "concord_resolver"
 
-# action → the named permission, the permission of earlier releases, and the groups that allow it
+# action → the permission and the groups that allow it
 ALLOWED = {
-    "revoke_lock": {"revoke_lock", "change_lockrecord", OPERATOR},
-    "force_release_lock": {"force_release_lock", "delete_lockrecord", OPERATOR},
-    "adjust_counter": {"adjust_counter", "change_counterrecord", OPERATOR},
+    "revoke_lock": {"revoke_lock", OPERATOR},
+    "force_release_lock": {"force_release_lock", OPERATOR},
+    "adjust_counter": {"adjust_counter", OPERATOR},
     "delete_counter": {"delete_counter", OPERATOR},
-    "reset_counter": {"reset_counter", "delete_counterrecord", OPERATOR},
-    "pause_queue": {"pause_queue", "change_queuerecord", OPERATOR},
-    "resume_queue": {"pause_queue", "change_queuerecord", OPERATOR},
-    "redrive_queue": {"redrive_queue", "change_queuerecord", OPERATOR},
-    "requeue_message": {"redrive_queue", "change_queuerecord", OPERATOR},
-    "move_queue": {"move_message", "change_queuerecord", OPERATOR},
-    "move_message": {"move_message", "change_queuerecord", OPERATOR},
-    "purge_queue": {"purge_queue", "delete_queuerecord", OPERATOR},
-    "discard_message": {"purge_queue", "delete_queuerecord", OPERATOR},
-    "stop_bulk": {"control_bulk_operation", "change_queuerecord", OPERATOR},
-    "resume_bulk": {"control_bulk_operation", "change_queuerecord", OPERATOR},
-    "invalidate_cache": {"invalidate_cache", "change_cacherecord", OPERATOR},
-    "flush_cache": {"flush_cache", "change_cacherecord", OPERATOR},
-    "migrate_cache_key": {"migrate_cache_key", "change_cacherecord", OPERATOR},
-    "drain_cache_node": {"migrate_cache_key", "change_cacherecord", OPERATOR},
-    "retry_transaction": {"retry_transaction", "resolve_transaction", OPERATOR, RESOLVER},
-    "retry_all_transactions": {"retry_transaction", "resolve_transaction", OPERATOR, RESOLVER},
+    "reset_counter": {"reset_counter", OPERATOR},
+    "pause_queue": {"pause_queue", OPERATOR},
+    "resume_queue": {"pause_queue", OPERATOR},
+    "redrive_queue": {"redrive_queue", OPERATOR},
+    "requeue_message": {"redrive_queue", OPERATOR},
+    "move_queue": {"move_message", OPERATOR},
+    "move_message": {"move_message", OPERATOR},
+    "purge_queue": {"purge_queue", OPERATOR},
+    "discard_message": {"purge_queue", OPERATOR},
+    "stop_bulk": {"control_bulk_operation", OPERATOR},
+    "resume_bulk": {"control_bulk_operation", OPERATOR},
+    "invalidate_cache": {"invalidate_cache", OPERATOR},
+    "flush_cache": {"flush_cache", OPERATOR},
+    "migrate_cache_key": {"migrate_cache_key", OPERATOR},
+    "drain_cache_node": {"migrate_cache_key", OPERATOR},
+    "retry_transaction": {"retry_transaction", OPERATOR, RESOLVER},
+    "retry_all_transactions": {"retry_transaction", OPERATOR, RESOLVER},
     "resolve_transaction": {"resolve_transaction", RESOLVER},
     "mark_done_by_hand": {"resolve_transaction", RESOLVER},
-    "acknowledge_transaction": {"acknowledge_violation", "resolve_transaction", RESOLVER},
-    "acknowledge_violation": {"acknowledge_violation", "resolve_transaction", RESOLVER},
-    "acknowledge_loss": {"acknowledge_violation", "resolve_transaction", RESOLVER},
+    "acknowledge_transaction": {"acknowledge_violation", RESOLVER},
+    "acknowledge_violation": {"acknowledge_violation", RESOLVER},
+    "acknowledge_loss": {"acknowledge_violation", RESOLVER},
     "cancel_task": {"cancel_task", OPERATOR},
     "stop_task": {"stop_task", OPERATOR},
     "retry_task": {"retry_task", OPERATOR},
@@ -85,13 +85,7 @@ ALLOWED = {
     "dismiss_beat": {"pause_schedule", OPERATOR},
     "view_payload": {"view_payload"},
 }
-LEGACY = [
-    *("view_transactionrecord", "resolve_transaction", "change_cacherecord"),
-    *(f"{verb}_{it}record" for verb in ("change", "delete") for it in ("lock", "counter", "queue")),
-]
-NAMED = sorted(set().union(*ALLOWED.values()) - {*LEGACY, *GROUPS})
-LEGACY_VIEWS = [f"view_{it}record" for it in ("transaction", "lock", "counter", "queue", "cache")]
-LEGACY_VIEWS += ["view_messagerecord", "view_transaction", "view_taskrow", "view_schedulerow"]
+NAMED = sorted(set().union(*ALLOWED.values()) - set(GROUPS))
 
 # A route or an admin action, with the form's `verb` after a space → the action
 ROUTES = {
@@ -322,13 +316,6 @@ def test_group(rows, group):
     check_every_action(client_with(group), rows, allowed=allowed_for(group))
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
-@pytest.mark.parametrize("codename", LEGACY)
-def test_permission_of_earlier_releases(rows, codename):
-    check_every_action(client_with(codename, *LEGACY_VIEWS), rows, allowed=allowed_for(codename))
-
-
 @pytest.mark.slow
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("codename", NAMED)
@@ -342,7 +329,7 @@ def test_user_without_permissions(rows):
 
 @pytest.mark.slow
 def test_actions_also_need_the_permission_to_view(rows):
-    check_every_action(client_with(*NAMED, "resolve_transaction"), rows, allowed=())
+    check_every_action(client_with(*NAMED), rows, allowed=())
 
 
 @pytest.mark.slow

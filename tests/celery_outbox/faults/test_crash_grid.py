@@ -90,33 +90,6 @@ def test_kill_loses_and_doubles_nothing(grid, cell):
     assert outcome(grid, cell, key) == expected(cell)
 
 
-@pytest.fixture(scope="module")
-def old_worker(grid):
-    return grid.site.worker("unused", path=grid.site.last_release()).ready()
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize("cell", [cell for cell in CELLS if cell.is_possible], ids=str)
-def test_worker_of_the_last_release_takes_over_after_the_kill(grid, old_worker, cell):
-    key = grid.new_key()
-    control = (
-        f"app.control.{{}}('celery', destination=[{old_worker.hostname!r}], reply=True, timeout=60)"
-    )
-
-    kill_at_the_point(grid, cell, key)
-    grid.revive("caller", "sweeper")
-    grid.site.call(control.format("add_consumer"))
-    try:
-        states, work = outcome(grid, cell, key)
-    finally:
-        grid.site.call(control.format("cancel_consumer"))
-
-    if (cell.kind, cell.then) == ("once", "retry") and cell.cuts_the_run:
-        # That release starts the first message again, although it has sent its retry.
-        states[0], work["first starts"] = "retried", 1
-    assert (states, work) == expected(cell)
-
-
 def kill_at_the_point(grid, cell, key):
     with ThreadPoolExecutor(1) as thread:
         try:

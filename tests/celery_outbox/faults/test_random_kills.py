@@ -22,12 +22,10 @@ def test_each_kind_of_kill_loses_and_doubles_nothing(request, servers):
 
 @pytest.mark.soak
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("beside", ["itself", "last_release"])
 @pytest.mark.parametrize("broker", BROKERS)
-def test_many_kills_lose_and_double_nothing(request, servers, broker, beside):
+def test_many_kills_lose_and_double_nothing(request, servers, broker):
     with celery_site(request, broker) as site:
-        old_path = site.last_release() if beside == "last_release" else None
-        workload = CeleryWorkload(site, servers, SEED, old_path=old_path)
+        workload = CeleryWorkload(site, servers, SEED)
         workload.run(4, pause_s=1, orders_per_fault=6)
         workload.finish(hurries=False)
 

@@ -322,16 +322,6 @@ def test_eviction_is_evidence_only_if_it_can_take_a_queue(
     assert row("vanished").reason == reason
 
 
-def test_loss_that_a_sweeper_of_the_last_release_has_noticed_is_evidence(outbox, shop, clocks):
-    surroundings.watch()
-    outbox.drop("lost")
-    CeleryBroker.objects.create(node=conf.current().node, server_id="", loss_us=clocks.now_us + 1)
-
-    outbox.sweep_twice()
-
-    assert shop.waiting() == ["lost"]
-
-
 def test_loss_during_the_upgrade_is_evidence(outbox, shop):
     CeleryBroker.objects.create(node=conf.current().node, server_id="earlier", loss_us=0)
     outbox.drop("lost")

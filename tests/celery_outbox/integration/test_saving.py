@@ -68,13 +68,6 @@ def test_every_row_names_its_broker(shop, as_in_production):
     assert list(brokers) == [celery_addresses.of_app(shop.app)] * 4
 
 
-def test_previous_release_still_saves_its_rows():
-    call = "SELECT concord_celery_save('id', 'node', 'task id', 'task', 0, 'queue', 0, '', 0, 0, 0)"
-
-    assert execute("default", call) == [(True,)]
-    assert CeleryMessage.objects.get().broker == ""
-
-
 def test_no_column_has_a_second_index_for_like():
     indexes = "SELECT indexname FROM pg_indexes WHERE tablename = 'concord_celery_message'"
 

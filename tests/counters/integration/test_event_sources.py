@@ -30,7 +30,7 @@ from coordination.observing.event_log import EventLog
 from coordination.observing.losses.tables import LossReport
 from coordination.observing.polling_loop import drain
 from coordination.observing.rebuild import rebuild
-from coordination.observing.records import Intervention, Violation
+from coordination.observing.records import Violation
 from coordination.observing.tables import Event
 from tests.support.counters.counter_observing import (
     RECORDS,
@@ -161,8 +161,6 @@ def test_changes_are_recorded_and_audited_on_every_store(using: str, name: str) 
     assert [kind for kind, _ in events(name, store=using)] == [
         *("added", "compare_and_set", "added", "added", "added", "added")
     ]
-    done = Intervention.objects.get()
-    assert (done.actor, done.action, done.name) == ("ada", "adjusted", f"{using} {name}")
     assert counter(name).history(1)[0].actor == "ada"
 
 
@@ -175,7 +173,6 @@ def test_manual_reset_is_rejected_if_the_value_changed(using: str, name: str) ->
     stock.add(1)
     assert judged().state == "HOLDS"
     assert record(name, store=using).value == 8
-    assert [each.action for each in Intervention.objects.all()] == ["reset"]
 
 
 def test_state_reader_returns_the_stored_values(using: str, name: str) -> None:
@@ -239,7 +236,6 @@ def test_sharded_counter_is_shown_as_one(database: str, name: str) -> None:
     hot.add(1)
     judged(comparing())
     assert record(name, store=database).value == 1_001 == hot.get()
-    assert [each.action for each in Intervention.objects.order_by("at")] == ["adjusted", "reset"]
 
 
 def test_rolled_back_change_is_not_recorded(database: str, name: str) -> None:
@@ -306,15 +302,6 @@ def test_duplicated_row_is_a_violation(database: str, name: str) -> None:
 def test_healthy_shards_match_their_store(database: str, name: str) -> None:
     counter(name, shards=16, initial=7).add(3)
     assert confirmed().state == "HOLDS"
-
-
-def test_caller_of_the_previous_release_still_works(database: str, name: str) -> None:
-    limits = "{0,-9007199254740991,9007199254740991}"
-    call = "SELECT value FROM concord_counter_change(%s, %s, 1, %s, 1000, 0, 'add', %s, 5, "
-    call += "NULL, 'op', '+5', 20000)"
-    assert run_sql(call, "database test", name, limits, "counter.added") == [(5,)]
-    assert judged().state == "HOLDS"
-    assert record(name, store=database).value == 5
 
 
 def _age_events() -> None:

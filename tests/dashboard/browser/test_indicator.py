@@ -30,7 +30,7 @@ def test_a_page_is_stale_while_its_list_cannot_be_read(web, open_tab, label):
 
 def test_heartbeats_alone_do_not_make_a_page_live(web, open_tab):
     rail = {"total_counters": 777}
-    heartbeat = json.dumps({"t": "hb", "seq": 1, "blind": False, "cause": "", "rail": rail})
+    heartbeat = json.dumps({"t": "hb", "seq": 1, "cause": "", "rail": rail})
     with open_tab(web, viewer()) as page:
         live(page, "/incidents/losses/")
         expect(page.locator("#live b")).to_have_text("Snapshot")

@@ -13,7 +13,6 @@ from coordination.caches.backends.coherent import CoherentCache
 from coordination.exceptions import InvalidArgument
 from coordination.management.subcommands.observe import make_committer
 from coordination.observing.observer import Observer
-from coordination.observing.records import Intervention
 from coordination.observing.tables import Event
 from tests.support.caches import audit
 from tests.support.caches.audit import entry, read_copies
@@ -64,10 +63,9 @@ def test_invalidating_clears_every_tier_and_is_recorded(rates: CoherentCache) ->
     assert rates.get_many(["eur:old", "gbp", "e*"]) == {"gbp": 0.79}
     while Observer(make_committer(), whole_share()).step():
         pass
-    done = Intervention.objects.order_by("event_id").values_list(
-        "actor", "action", "name", "reason"
-    )
-    assert list(done) == [("cleo", "invalidated", "rates", REASON)] * 3
+    events = Event.objects.filter(object="cache", seq__isnull=False).order_by("id")
+    done = events.values_list("actor", "kind", "name", "data__reason")
+    assert list(done) == [("cleo", "cache.invalidated", "rates", REASON)] * 3
 
 
 class DictSource(dict[str, int]):

@@ -60,7 +60,7 @@ def test_no_action_without_post_permission_or_csrf() -> None:
 @pytest.mark.slow
 def test_adjust_and_reset_need_separate_permissions() -> None:
     count("a", 5)
-    adjuster = signed_in(make_user("ada", "view_transactionrecord", "change_counterrecord"))
+    adjuster = signed_in(make_user("ada", "view_transactionrecord", "adjust_counter"))
     page = adjuster.get(counter_url(STORE, "a")).content.decode()
     assert 'id="adjust-submit"' in page
     assert 'id="reset-submit"' not in page

@@ -7,7 +7,6 @@ from django.urls import reverse
 from django.utils.html import escape
 
 from coordination import counter
-from coordination.observing.records import Intervention
 from dashboard.counters.queries import LIST, changes, count_by_state, get_row, shards
 from dashboard.counters.rows import COUNTER_GRAMMAR, CounterState
 from dashboard.format.links import object_url
@@ -206,7 +205,6 @@ def test_an_adjustment_appears_on_the_overview() -> None:
     counter("a", using=STORE).adjust(5, actor="ada", reason="five were forgotten")
     observe()
     page = signed_in(viewer()).get("/").content.decode()
-    assert Intervention.objects.get().name == "database a"
     assert "five were forgotten" in page
     assert "/counters/database/a" in page
 

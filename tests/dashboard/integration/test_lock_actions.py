@@ -58,7 +58,7 @@ def test_no_action_without_post_permission_or_csrf(name: str) -> None:
 
 def test_request_and_force_release_need_separate_permissions(name: str) -> None:
     token = taken(name)
-    asker = signed_in(make_user("asker", "view_transactionrecord", "change_lockrecord"))
+    asker = signed_in(make_user("asker", "view_transactionrecord", "revoke_lock"))
     page = asker.get(lock_url("redis", "lock", name)).content.decode()
     forced = asker.post(lock_url("redis", "lock", name, route="lock-force"), form(token))
     assert 'id="ask-submit"' in page

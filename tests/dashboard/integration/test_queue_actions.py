@@ -88,7 +88,16 @@ def test_no_action_without_post_permission_or_csrf(q: Queue) -> None:
 def test_pause_and_purge_need_separate_permissions(q: Queue) -> None:
     q.publish("x")
     record(q.name, ready=1)
-    pauser = signed_in(make_user("pia", "view_transactionrecord", "change_queuerecord"))
+    pauser = signed_in(
+        make_user(
+            "pia",
+            "view_transactionrecord",
+            "pause_queue",
+            "redrive_queue",
+            "move_message",
+            "control_bulk_operation",
+        )
+    )
     page = pauser.get(queue_url("redis", q.name)).content.decode()
     assert 'id="pause-submit"' in page
     assert "You need the permission coordination.purge_queue" in page
@@ -213,7 +222,16 @@ def test_one_message_can_be_requeued_moved_or_discarded(q: Queue) -> None:
 def test_a_message_action_needs_its_permission_and_the_displayed_queue(q: Queue) -> None:
     id_ = q.publish("x")
     message(record(q.name), "waiting", message=id_)
-    pauser = signed_in(make_user("pia", "view_transactionrecord", "change_queuerecord"))
+    pauser = signed_in(
+        make_user(
+            "pia",
+            "view_transactionrecord",
+            "pause_queue",
+            "redrive_queue",
+            "move_message",
+            "control_bulk_operation",
+        )
+    )
     discard = message_url("redis", id_, route="message-discard")
     assert pauser.post(discard, form(queue=q.name)).status_code == HTTPStatus.FORBIDDEN
     client = signed_in(queue_operator())

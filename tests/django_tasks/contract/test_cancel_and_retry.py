@@ -27,7 +27,6 @@ from coordination.queues import operations
 from coordination.queues.bulk.signals import messages_moved
 from coordination.queues.bulk.tables import BulkAction
 from coordination.queues.client.attempt import HandlerAttempt
-from coordination.queues.observe.projection import intervention_row
 from coordination.queues.outbox import relay
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
@@ -152,7 +151,9 @@ def test_both_calls_roll_back_with_the_transaction(anywhere, name, add):
 def test_cancel_is_not_recorded_as_an_operators_purge(database, add):
     cancel(add().id)
 
-    assert intervention_row(Event.objects.get(kind="message.purged")) is None
+    event = Event.objects.get(kind="message.purged")
+    assert not event.actor
+    assert not (event.data.get("said") or {}).get("actor")
 
 
 def test_retry_into_a_full_queue_changes_nothing(database, name, add):

@@ -20,7 +20,6 @@ from coordination import distributed_atomic
 from coordination.django_tasks import batched_results, cancel, results, stop
 from coordination.django_tasks.framework import task_enqueued
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
-from coordination.django_tasks.message_body import UNIQUE
 from coordination.django_tasks.tables import TaskKey, TaskRow
 from coordination.django_tasks.task_handler import TaskHandler
 from coordination.django_tasks.unique import batched_keys, enqueuing, starting
@@ -397,23 +396,6 @@ def test_key_that_appears_during_the_start_holds_the_task(
 
     assert summary(first) == HELD
     assert attempt(database, name, first) == DONE
-
-
-@pytest.mark.parametrize("store", ["postgresql", "redis"])
-def test_transaction_does_not_join_a_reserved_task_of_concord_0_7(
-    request, backend, store, name, index
-):
-    tasks = backend(request.getfixturevalue(f"{store}_queues"))
-    first = index("a")
-    TaskRow.objects.update(call={**TaskRow.objects.get().call, UNIQUE: True})
-    with transaction.atomic():
-        assert index("a").id == first.id
-
-    one(tasks.queue(name))
-
-    assert index("a").id == first.id
-    with transaction.atomic():
-        assert index("a").id != first.id
 
 
 @pytest.mark.guarantee(name="unique-tasks")

@@ -15,7 +15,7 @@ from coordination.django_tasks.framework import InvalidTask, task_backends
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import serialize_call
 from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
-from coordination.django_tasks.tables import TaskHold, TaskKey, TaskRow
+from coordination.django_tasks.tables import TaskKey, TaskRow
 from coordination.doctor import neighbours
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.runtime.retry import RetryPace
@@ -37,7 +37,7 @@ __all__ = ["backend", "own_redis", "sqlite_queues"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 QUEUE_STORES = ["redis", "rabbitmq", "postgresql", "sqlite"]
-MODELS = (TaskRow, TaskKey, TaskHold)
+MODELS = (TaskRow, TaskKey)
 
 
 @pytest.fixture

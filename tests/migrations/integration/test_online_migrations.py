@@ -254,18 +254,3 @@ def test_stuck_build_of_a_killed_migrate_is_replaced(site, deployment_lock):
 
     assert isinstance(orphan.exception(), psycopg.errors.QueryCanceled)
     assert site.indexes() == [True]
-
-
-def test_reverse_does_not_wait_for_the_second_container(site, deployment_lock):
-    class Function(migrations.RunSQL):
-        def late_drops(self, schema_editor):
-            return ["DROP FUNCTION one"]
-
-    class NewFunction(OnlineMigration):
-        operations = (Function("CREATE FUNCTION one() RETURNS int RETURN 1", ""),)
-
-    migrate(NewFunction)
-    with deployment_lock(connection):
-        migrate(NewFunction, "unapply")
-
-    assert site.execute("SELECT to_regproc('one')").fetchone() == (None,)

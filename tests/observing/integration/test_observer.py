@@ -16,7 +16,6 @@ from coordination.observing.event_log import ROW_SHARDS, EventLog
 from coordination.observing.feed import Feed
 from coordination.observing.polling_loop import PollIntervals, drain, run_loop
 from coordination.observing.rebuild import rebuild
-from coordination.observing.records import Intervention
 from coordination.observing.tables import Cursor, Event
 from coordination.transactions import operations
 from coordination.transactions.observe.records import RollUp, TransactionRecord
@@ -316,9 +315,6 @@ def test_records_rebuilt_from_events_are_the_same() -> None:
 
     assert folded == Event.objects.count()
     assert before == (rows(), list(RollUp.objects.order_by("bucket").values()))
-    intervention = Intervention.objects.get()
-    assert (intervention.actor, intervention.action) == ("m.keller", "acknowledge")
-    assert intervention.reason == "seen by hand"
 
 
 def test_old_roll_ups_are_pruned() -> None:

@@ -95,7 +95,17 @@ def test_actions_require_their_permission(q: Queue) -> None:
     q.publish("x")
     row = record(q.name, ready=1, dead=1)
     looker = signed_in(make_user("lo", "view_queuerecord", is_staff=True))
-    pauser = signed_in(make_user("pia", "view_queuerecord", "change_queuerecord", is_staff=True))
+    pauser = signed_in(
+        make_user(
+            "pia",
+            "view_queuerecord",
+            "pause_queue",
+            "redrive_queue",
+            "move_message",
+            "control_bulk_operation",
+            is_staff=True,
+        )
+    )
     for action in ("pause", "redrive", "purge"):
         act(looker, LIST, action, row.pk, **confirmed(row, 1))
     act(pauser, LIST, "purge", row.pk, **confirmed(row, 1))

@@ -50,7 +50,7 @@ class UnsentCeleryTask(CeleryTask):
 
 
 class OnceResult(Scenario):
-    """Each version finds the record of the other, so both must compute the same key."""
+    """The current version finds the release's record, so both must compute the same key."""
 
     def run(self, task_id, step):
         return tasks.step_once.apply(("OnceResult", step), task_id=task_id).get()
@@ -61,8 +61,4 @@ class OnceResult(Scenario):
 
     def read(self, saved):
         expect(self.run("released", "duplicate"), CARD)
-        expect(self.run("current", "current"), "current")
-
-    def overlap(self, saved):
-        expect(self.run("current", "duplicate"), "current")
-        expect(steps("OnceResult"), [CARD, "current"])
+        expect(steps("OnceResult"), [CARD])

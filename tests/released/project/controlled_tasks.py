@@ -7,6 +7,7 @@ import threading
 from functools import cache
 
 import crashes
+from django.apps import apps
 from django.db import transaction
 from django.db.models import F
 from scenarios import LONG, Scenario, eventually, expect, manage, reserve, steps, task_worker
@@ -16,7 +17,7 @@ from shop import tasks
 from coordination import lock
 from coordination.django_tasks import TaskCancelled, get_progress, stop
 from coordination.failpoints import hit
-from coordination.models import OutboxMessage, TaskHold, TaskKey, TaskRow
+from coordination.models import OutboxMessage, TaskKey, TaskRow
 
 
 class TaskScenario(Scenario):
@@ -45,7 +46,7 @@ class TaskScenario(Scenario):
 
 
 class UniqueTask(TaskScenario):
-    """Each version joins the waiting task of the other, so both must compute the same digest."""
+    """The current version joins the release's task, so both must compute the same digest."""
 
     def write(self):
         return self.enqueue("released")
@@ -54,13 +55,8 @@ class UniqueTask(TaskScenario):
         expect(self.enqueue("released"), saved)
         assert self.enqueue("current") != saved
 
-    def overlap(self, saved):
-        waiting = set(TaskRow.objects.values_list("pk", flat=True))
-        assert self.enqueue("current") in waiting
-        assert self.enqueue("overlap") not in waiting
-
     def consume(self, saved):
-        eventually(lambda: steps(self.name), ["current", "overlap", "released"])
+        eventually(lambda: steps(self.name), ["current", "released"])
         assert not TaskKey.objects.filter(pk=saved).exists()
 
 
@@ -95,7 +91,7 @@ class HeldTask(TaskScenario):
         in_outbox = OutboxMessage.objects.count()
         crashes.kill_at("caller.committed", self)
         expect(OutboxMessage.objects.count(), in_outbox + 1)
-        holds = TaskHold.objects.filter(task_id=result_id)
+        holds = apps.get_model("coordination", "TaskHold").objects.filter(task_id=result_id)
         expect(holds.update(expires_ms=F("expires_ms") + LONG * 1000), 1)
         return result_id
 

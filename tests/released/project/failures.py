@@ -124,9 +124,6 @@ class Loss(Scenario):
         reasons = [report.acknowledged_reason for report in reports]
         expect(reasons, ["before the upgrade", "after the upgrade"])
 
-    def overlap(self, saved):
-        expect(open_losses("emptied"), [])
-
 
 class StoreMarks(Scenario):
     """The release's marks reveal the store that the test flushes between the versions, only."""

@@ -91,8 +91,6 @@ class Holds(KilledCaller):
         with pytest.raises(QueueFull):
             self.queue().publish("too many")
 
-    overlap = read
-
     def recover(self, saved):
         super().recover(saved)
         if not self.commits:

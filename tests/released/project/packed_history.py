@@ -90,7 +90,6 @@ class PackedRecords(Scenario):
         named = self.model.objects.filter(**{self.indexed: first[self.indexed]})
         expect(as_json(named.values(*first)), [first])
 
-    overlap = read
     recover = read
 
 
@@ -119,5 +118,3 @@ class PackedEvents(Scenario):
         history = read_histories("default", self.variant, [gid])[gid]
         decoded = [[getattr(event, name) for name in self.FIELDS] for event in history]
         expect(decoded, saved["events"])
-
-    overlap = read

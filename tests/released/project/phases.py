@@ -1,6 +1,6 @@
 """Run phases of the scenarios: `python phases.py released|current`.
 
-The phases of a version are separated by a line on stdin, and each is reported in `<phase>.json`.
+Each phase is reported in `<phase>.json`.
 """
 
 import json
@@ -76,10 +76,8 @@ def main(version):
         else:
             scenarios.manage("migrate", "--database", alias)
     run("write" if version == "released" else "read", instances)
-    input()
     if version == "released":
-        run("overlap", instances)
-        return
+        os._exit(0)  # without releasing its locks
     node = scenarios.settings.COORDINATION["NODE"]
     queues = ",".join(
         ["celery", *(f"{node}.{it}" for it in ("prepare", "finish", "decide", "call"))]

@@ -4,8 +4,7 @@ A scenario has a method for each phase in which it acts. `write` returns JSON, w
 phases receive as `saved`.
 
     write     released   before the migration
-    read      current    after the migration, while the released process still runs
-    overlap   released   on the migrated tables
+    read      current    after the released process has died, and the migration
     consume   current    with all workers, but no sweeper that could replace the release's messages
     recover   current    with a Celery worker and a sweeper
 """
@@ -150,9 +149,6 @@ class Counter(Scenario):
         expect(self.counter().add(-2, op_id="sale"), 98)
         expect(self.counter().add(-(2**40)), 98)
 
-    def overlap(self, saved):
-        expect(self.counter().add(1), 99)
-
 
 class ShardedCounter(Scenario):
     def write(self):
@@ -182,12 +178,6 @@ class ReadyMessages(Scenario):
         expect(messages[0].headers["trace"], "t")
         ready.ack(messages)
         expect(ready.reserve(), [])
-        named_queue("downgrade", self.variant).publish("from the current version")
-
-    def overlap(self, saved):
-        (message,) = reserve(named_queue("downgrade", self.variant), 1)
-        expect(message.body, "from the current version")
-        message.ack()
 
 
 class DelayedMessages(Scenario):
@@ -277,35 +267,40 @@ class MessageOrder(Scenario):
 
 class HeldLock(Scenario):
     def write(self):
-        self.held = lock("held", using=self.variant, ttl=LONG, owner="old", metadata={"job": 7})
+        options = {"ttl": LONG, "owner": "old", "metadata": {"job": 7}}
+        self.held = lock("held", using=self.variant, renew=self.is_session_bound, **options)
         return self.held.acquire().token
 
+    @property
+    def is_session_bound(self):
+        return self.variant.endswith("zookeeper")
+
     def read(self, saved):
+        if self.is_session_bound:
+            return
         busy = lock("held", using=self.variant)
         expect(busy.acquire(wait=0), None)
         (holder,) = busy.info().holders
         expect((holder.token, holder.owner, dict(holder.metadata)), (saved, "old", {"job": 7}))
-
-    def overlap(self, saved):
-        self.held.release()
+        lock.force_release("held", using=self.variant, actor="ada", reason="its holder is gone")
 
     def recover(self, saved):
-        with lock("held", using=self.variant, wait=20) as grant:
+        with lock("held", using=self.variant, wait=60) as grant:
             assert grant.token > saved
 
 
 class Continuation(Scenario):
     def write(self):
-        self.held = lock("continued", using=self.variant, ttl=LONG)
+        self.held = lock("continued", using=self.variant, ttl=LONG, renew=False)
         token = self.held.acquire().token
         task = signature("shop.record_token", (f"continuation {self.variant}",))
         options = {"using": self.variant, "wait": LONG}
         expect(run_locked.apply(("continued", task), options).get()["ok"], True)
         return token
 
-    def overlap(self, saved):
+    def read(self, saved):
         expect(steps(f"continuation {self.variant}"), [])
-        self.held.release()
+        lock.force_release("continued", using=self.variant, actor="ada", reason="holder is gone")
 
     def recover(self, saved):
         eventually(lambda: len(steps(f"continuation {self.variant}")), 1)
@@ -342,9 +337,6 @@ class Register(Scenario):
         if self.variant == "paxos":
             expect(json.loads(manage("concord", "acceptors", "--json"))["counting"], 3)
 
-    def overlap(self, saved):
-        expect(self.cell("deputy").decide("dave"), "carol")
-
 
 class OptimisticValue(Scenario):
     def write(self):
@@ -377,12 +369,6 @@ class Fencing(Scenario):
             account.save(token=grant)
             value.set(4, token=grant)
 
-    def overlap(self, saved):
-        with pytest.raises(StaleToken):
-            Account.objects.get().save(token=saved)
-        with lock("fence") as grant:
-            Account.objects.get().save(token=grant)
-
 
 class VersionedRow(Scenario):
     def write(self):
@@ -408,9 +394,6 @@ class CachedValues(Scenario):
         expect(cache.get_many(self.VALUES), self.VALUES)
         expect(cache.get_or_set("computed", lambda: "new"), "old")
         expect(cache.incr("number"), 42)
-
-    def overlap(self, saved):
-        eventually(lambda: caches[self.variant].get("number"), 42)
 
 
 class UnflushedWrite(Scenario):

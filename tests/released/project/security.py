@@ -295,11 +295,7 @@ class AuditLog(Scenario):
         with override_settings(SECRET_KEY="another"), pytest.raises(AssertionError, match="key_"):
             self.verify()
 
-    def overlap(self, saved):
-        self.append("overlap")
-        self.verify()
-
     def recover(self, saved):
         self.verify("--anchor", saved["head"])
         own = [it for it in self.export() if it["actor"] == "Zoë" and it["status"] == "done"]
-        expect([it["reason"].split()[1] for it in own], ["before", "after", "overlap"])
+        expect([it["reason"].split()[1] for it in own], ["before", "after"])

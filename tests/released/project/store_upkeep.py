@@ -1,43 +1,16 @@
 """Scenarios for pinned leases, resets, trimmed streams and slow databases, which 0.7.0 added."""
 
-from concurrent.futures import ThreadPoolExecutor
-
 import pytest
-from django.db import transaction
 from django.db.models.functions import Now
-from scenarios import LONG, Scenario, expect, manage, steps
+from scenarios import Scenario, expect, manage
 from security import redis_client
-from shop.models import Step
 
 from coordination import counter, lock
-from coordination.exceptions import LockLost
 from coordination.models import Cursor, Incident
 
 
-class PinnedLease(Scenario):
-    """A commit of the release pins its lock's lease with a function of the migrated schema."""
-
-    def commit(self, step, *, is_lost):
-        with lock("pinned", using=self.variant, ttl=LONG), transaction.atomic():
-            Step.objects.create(scenario="pinned", name=step)
-            if is_lost:
-                with ThreadPoolExecutor(1) as outside_transaction:
-                    outside_transaction.submit(self.force_release).result()
-
-    def force_release(self):
-        assert lock.force_release("pinned", using=self.variant, actor="ada", reason="a test")
-
-    def overlap(self, saved):
-        self.commit("held", is_lost=False)
-        with pytest.raises(LockLost):
-            self.commit("lost", is_lost=True)
-
-    def consume(self, saved):
-        expect(steps("pinned"), ["held"])
-
-
 class ResetRateLimit(Scenario):
-    """Only the hits after the reset count, and either version can reset those of the other."""
+    """Only the hits after the reset count."""
 
     def limit(self):
         return counter.rate_limit("logins", limit=10, per=86_400, sliding=True, using=self.variant)
@@ -49,12 +22,6 @@ class ResetRateLimit(Scenario):
 
     def read(self, saved):
         expect(self.limit().hit().remaining, 7)
-
-    def overlap(self, saved):
-        self.limit().reset()
-
-    def consume(self, saved):
-        expect(self.limit().get(), 0)
 
 
 class TrimmedStream(Scenario):

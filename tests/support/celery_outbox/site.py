@@ -14,17 +14,14 @@ from uuid import uuid4
 
 import psutil
 import psycopg
-import pytest
 from kombu import Connection
 
 from coordination import failpoints
 from coordination.celery_outbox.core.transitions import TRANSITIONS
 from coordination.celery_support.backlog import count_messages
-from tests import released
 from tests.released import ROOT
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.rabbitmq_node import Node
-from tests.support.environment import lacks
 from tests.support.process_trees import for_each_existing, kill_tree, status_of
 from tests.support.scratch_databases import drop_database, migrated_template
 from tests.support.waiting import until
@@ -230,7 +227,7 @@ class CelerySite:
         return {"default": self._settings["DATABASES"]["default"] | changes}
 
     def start(self, name, *arguments, kind=SiteProcess, outbox=True, path=ROOT, **settings):
-        """Start Python with the project's settings. `path` may hold another release."""
+        """Start Python with the project's settings. `path` is searched for modules first."""
         concord = {"NODE": self.name} | ({"CELERY_OUTBOX": outbox} if outbox else {})
         variables = {}
         if self.has_failpoints:
@@ -269,16 +266,6 @@ class CelerySite:
         )
         worker.hostname = hostname
         return worker
-
-    def last_release(self):
-        """Return a `path` with the code of the last release."""
-        version = [*released.RELEASES][-1]
-        if not released.is_in_history(version):
-            pytest.skip(lacks("git's history is missing"))
-        if not (folder := self.folder / "last release").exists():
-            folder.mkdir()
-            released.extract(version, folder, "coordination")
-        return folder
 
     def close(self):
         for process in self._processes:

@@ -9,7 +9,6 @@ from itertools import count
 
 import psutil
 
-from tests.released import ROOT
 from tests.support.celery_outbox.site import PATIENCE_S, kill_server
 from tests.support.waiting import pass_time
 
@@ -20,10 +19,7 @@ DONE = ("succeeded", "retried", "postponed")
 
 
 class CeleryWorkload:
-    def __init__(self, site, servers, seed, *, old_path=None):
-        """With `old_path`, one of the two workers runs that release."""
-        self._old_hostnames = []
-        self._paths = [ROOT, old_path or ROOT]
+    def __init__(self, site, servers, seed):
         self._site, self._servers, self._random = site, servers, random.Random(seed)
         self._is_over = threading.Event()
         self._sweeper = site.sweeper()
@@ -77,10 +73,7 @@ class CeleryWorkload:
 
     def _start_worker(self, number):
         pool = ("prefork", "threads")[number]
-        worker = self._site.worker(QUEUE, pool=pool, slots=2, path=self._paths[number])
-        if self._paths[number] != ROOT:
-            self._old_hostnames.append(worker.hostname)
-        return worker
+        return self._site.worker(QUEUE, pool=pool, slots=2)
 
     def _running_worker(self, number):
         """Return a worker, restarted if need be: Celery exits if a child dies during its start."""
@@ -131,14 +124,6 @@ class CeleryWorkload:
             "SELECT id, state, task, task_id, error FROM concord_celery_message ORDER BY id"
         )
 
-    def _faults_of_the_old_release(self):
-        """Return the rows that 0.8.0 has failed beside their retry, because a rollback failed."""
-        sql = """
-            SELECT id, state, task, task_id, error FROM concord_celery_message
-            WHERE task = 'once.retrying' AND retries = 0 AND error = 'OperationalError'
-                AND split_part(worker, ':', 1) = ANY (%s::text[])"""
-        return set(self._site.sql(sql, self._old_hostnames))
-
     def problems(self):
         """Return what contradicts the guarantees."""
         effects = Counter(key for (key,) in self._site.sql("SELECT key FROM effect"))
@@ -156,7 +141,6 @@ class CeleryWorkload:
             "started without an order": {
                 line for line in notes if line.startswith("start ") if line.split()[1] not in orders
             },
-            "given up": {row for row in self._rows() if row[1] not in DONE and row[2] != "plain"}
-            - self._faults_of_the_old_release(),
+            "given up": {row for row in self._rows() if row[1] not in DONE and row[2] != "plain"},
         }
         return {name: sorted(keys) for name, keys in found.items() if keys}

@@ -28,7 +28,7 @@ from tests.support.observing.observer_steps import committer_of, fold, observer_
 
 RECORDS = (
     *("concord_counter_record", "concord_counter_watch", "concord_verdict", "concord_loss"),
-    *("concord_violation", "concord_intervention", "concord_event WHERE object = 'counter'"),
+    *("concord_violation", "concord_event WHERE object = 'counter'"),
 )
 CURSORS = ("concord_cursor",)
 

@@ -12,7 +12,13 @@ from tests.support.dashboard.users import make_user
 
 def cache_operator(name: str = "cleo") -> Any:
     """Create a user who may act on caches."""
-    rights = ("resolve_transaction", "change_cacherecord", "view_cacherecord")
+    rights = (
+        "acknowledge_violation",
+        "invalidate_cache",
+        "flush_cache",
+        "migrate_cache_key",
+        "view_cacherecord",
+    )
     return make_user(name, "view_transactionrecord", *rights, is_staff=True)
 
 

@@ -16,7 +16,7 @@ from coordination.observing.tables import Cursor, Event
 from tests.support.dashboard.transactions import observe
 from tests.support.dashboard.users import make_user
 
-OPERATOR = ("resolve_transaction", "change_lockrecord", "delete_lockrecord")
+OPERATOR = ("acknowledge_violation", "revoke_lock", "force_release_lock")
 
 
 def now() -> datetime:

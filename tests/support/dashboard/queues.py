@@ -10,13 +10,20 @@ import pytest
 from django.contrib.auth.models import User
 
 from coordination import queue
-from coordination.observing.records import Intervention, Verdict, Violation
+from coordination.observing.records import Verdict, Violation
 from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
 from coordination.queues.observe.records import MessageRecord, QueueBucket, QueueRecord
 from dashboard.queues.rows import BUCKET_MS, TOTALS
 from tests.support.dashboard.users import make_user
 
-OPERATOR = ("resolve_transaction", "change_queuerecord", "delete_queuerecord")
+OPERATOR = (
+    "acknowledge_violation",
+    "pause_queue",
+    "redrive_queue",
+    "move_message",
+    "control_bulk_operation",
+    "purge_queue",
+)
 LOOK = ("view_queuerecord", "view_messagerecord", "view_queuesweep")
 
 
@@ -24,7 +31,7 @@ LOOK = ("view_queuerecord", "view_messagerecord", "view_queuesweep")
 def emptied(db: None) -> Iterator[None]:
     """Delete the queue records that pytest-django's database cleanup leaves behind after a test."""
     yield
-    for model in (MessageRecord, QueueBucket, QueueRecord, Verdict, Violation, Intervention, User):
+    for model in (MessageRecord, QueueBucket, QueueRecord, Verdict, Violation, User):
         model.objects.all().delete()
 
 

@@ -31,7 +31,7 @@ from tests.support.queues.stores import SQLITE
 READ_MODEL_TABLES = (
     *("concord_queue_record", "concord_queue_bucket", "concord_message_record"),
     *("concord_queue_watch", "concord_queue_watched"),
-    *("concord_cursor", "concord_verdict", "concord_violation", "concord_intervention"),
+    *("concord_cursor", "concord_verdict", "concord_violation"),
 )
 Stores = dict[str, dict[str, object]]
 

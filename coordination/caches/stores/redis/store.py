@@ -87,8 +87,7 @@ class RedisValueStore:
         self.alias = store.alias
         self.deadline_ms = store.deadline_ms
         self.prefix = prefix_of(name)
-        # Pub/Sub ignores database numbers. Earlier releases use the channel without the number:
-        # each side finds the other's writes by its sync probes, within the staleness bound.
+        # Pub/Sub ignores database numbers.
         self.channel = f"{self.prefix}changes:db{store.database}"
         self._value = f"{self.prefix}value:".encode()
         self._numbers = [f"{self.prefix}number:{shard}" for shard in range(SHARDS)]

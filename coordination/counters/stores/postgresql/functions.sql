@@ -27,7 +27,7 @@
 --   p_note  extra event data: the counter's options, and the actor and reason of a manual change
 --
 -- Shard 0 has the saved bounds. p_limits is the caller's initial, lowest and highest value, and
--- then the `BoundUse` of each bound (../../core/bounds.py). A caller of 0.9 passes no uses.
+-- then the `BoundUse` of each bound (../../core/bounds.py).
 --
 -- History is read with concord_recent_counter_events, in observing/storage/functions.sql.
 

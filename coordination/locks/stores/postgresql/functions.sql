@@ -179,7 +179,6 @@ BEGIN
     ELSE
         PERFORM set_config('synchronous_commit', 'off', true);
         answer := CASE WHEN v_new AND p_stay_ms = 0 THEN 'busy' ELSE 'waiting' END;
-        place := 1;  -- Concord 0.1.0 expects a position here
     END IF;
     RETURN NEXT;
 END $$;
@@ -473,9 +472,8 @@ END $$;
 
 
 -- Keep these locks from being handed on until the caller's own transaction ends. p_leases is
--- [[kind, name, call, is_lost, token]], where is_lost is the caller's own verdict. Concord 0.7.0
--- sends only the first three. p_is_written says that the transaction is part of a commit that
--- writes.
+-- [[kind, name, call, is_lost, token]], where is_lost is the caller's own verdict. p_is_written says
+-- that the transaction is part of a commit that writes.
 -- Called with the COMMIT or PREPARE TRANSACTION of a transaction that has run under these locks.
 --
 -- A lease may have lapsed, as long as nobody else has had the lock since. An older snapshot could
@@ -494,7 +492,7 @@ DECLARE
 BEGIN
     FOR n IN 0 .. jsonb_array_length(p_leases) - 1 LOOP
         v_lease := p_leases -> n;
-        v_is_lost := coalesce((v_lease ->> 3)::boolean, false);
+        v_is_lost := (v_lease ->> 3)::boolean;
         IF v_can_pin AND (v_is_written OR v_is_lost) THEN
             -- A claim counts as a holder until it is deleted. Renewals do not conflict with this.
             PERFORM FROM concord_lock_claim c

@@ -79,7 +79,6 @@ WHERE q.name = $1 GROUP BY q.id"""  # noqa: S608
 DELETE_EXPIRED = (
     "DELETE FROM concord_queue_answer WHERE until_us <= ?",
     "DELETE FROM concord_queue_dedup WHERE until_us <= ?",
-    "DELETE FROM concord_queue_waiter WHERE until_us <= ?",  # written by releases before 0.4.0
 )
 TRIM_EVENTS = """
 DELETE FROM concord_queue_event WHERE id <= (SELECT max(id) FROM concord_queue_event) - ?

@@ -192,11 +192,6 @@ BEGIN
     WITH claimed AS (
         UPDATE concord_branch b SET attempts = b.attempts + 1
         WHERE b.transaction_id = p_gid AND b.seq = ANY(p_seqs)
-            -- An older sweeper requests all branches of a two-phase commit at once.
-            AND (b.after = '[]' OR NOT v_has_references OR NOT EXISTS (
-                SELECT FROM concord_branch before
-                WHERE before.transaction_id = p_gid AND b.after @> to_jsonb(before.seq)
-                    AND before.vote IS NULL AND before.actual IS NULL))
         RETURNING b.*
     )
     SELECT c.seq::int, c.participant::text, c."using"::text, c.mode::text, c.form::text, c.args,

@@ -113,7 +113,7 @@ function applyFrame(frame) {
   if (frame.seq !== undefined && frame.t !== "hello") seq.value = Math.max(frame.t === "d" ? seq.value : 0, frame.seq);
   if (frame.t === "hb") {
     lag.value = frame.lag_ms;
-    staleCause.value = frame.cause ?? (frame.blind ? "database" : ""); // 0.4 sends no cause
+    staleCause.value = frame.cause;
     rail.value = frame.rail;
     if (frame.freshness) observer.value = frame.freshness;
     // A server that has just started sends no health yet, and is not blind.

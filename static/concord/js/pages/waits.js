@@ -70,8 +70,7 @@ function BlockingSession({ session }) {
   </li>`;
 }
 
-// A server of an earlier release sends no sessions.
-const BlockingSessions = () => (graph.value.sessions ?? [])
+const BlockingSessions = () => graph.value.sessions
   .map((session) => html`<${BlockingSession} key=${`${session.database} ${session.name}`} session=${session} />`);
 
 const Button = ({ name, children }) => html`<button type="button" aria-pressed=${String(shown.value === name)} onClick=${() => { scope.value = name; }}>${children}</button>`;

@@ -47,7 +47,6 @@ def open_socket(web):
 
 def wait_for_cause(client, cause):
     until(lambda: client.next("hb")["cause"] == cause)
-    assert client.frames[-1]["blind"] == bool(cause)
 
 
 @pytest.mark.core

@@ -71,7 +71,7 @@ def test_a_list_is_filtered():
 @pytest.mark.parametrize("text", ["state:votng", "\x00", "x" * 600], ids=["value", "nul", "long"])
 def test_an_invalid_filter_gives_an_error_frame_and_a_stale_page(text):
     heartbeat, frame = poll(signed_in(viewer()), "transactions", filter=text).json()["frames"]
-    assert (heartbeat["blind"], frame["t"]) == (True, "err")
+    assert (bool(heartbeat["cause"]), frame["t"]) == (True, "err")
 
 
 def test_a_poll_needs_a_login_and_the_view_permission():

@@ -132,7 +132,16 @@ def test_invalid_requests_change_nothing():
         assert ERROR_BANNER in client.post(url(q, "apply"), form | change, follow=True).text, change
     for change in ({"scope": ""}, {"verb": "drop"}):
         assert client.post(url(q, "apply"), form | change).status_code == HTTPStatus.BAD_REQUEST
-    mover = signed_in(make_user("pia", "view_transactionrecord", "change_queuerecord"))
+    mover = signed_in(
+        make_user(
+            "pia",
+            "view_transactionrecord",
+            "pause_queue",
+            "redrive_queue",
+            "move_message",
+            "control_bulk_operation",
+        )
+    )
     assert mover.post(url(q, "apply"), form).status_code == HTTPStatus.FORBIDDEN
     redrive = form | {"verb": "redrive"}
     assert signed_in(viewer()).post(url(q, "apply"), redrive).status_code == HTTPStatus.FORBIDDEN

@@ -25,7 +25,7 @@ from coordination.locks.stores.zookeeper.wait_queue import ClaimQueue
 from coordination.observing.guarantee_checks.store_comparer import CATCH_UPS
 from coordination.observing.losses.tables import LossReport
 from coordination.observing.polling_loop import drain
-from coordination.observing.records import Intervention, Verdict, Violation
+from coordination.observing.records import Verdict, Violation
 from coordination.observing.tables import Cursor, Event
 from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
 from tests.support.locks.lock_stores import SQLITE, sqlite_locks
@@ -173,8 +173,6 @@ def test_every_store_produces_the_same_records(any_alias: str) -> None:
     told = [each for each in kinds(any_alias, name) if each not in ("handed", "waiting")]
     expected = "granted renewed released granted released granted expired granted released granted"
     assert told == [*expected.split(), "forced", "release_refused"]
-    action = Intervention.objects.get(name=f"{any_alias} lock {name}")
-    assert (action.action, action.actor, action.reason) == ("force_release", "m.keller", "stuck")
     assert LockRefusal.objects.get(key=row.key).owner == "late"
 
 

@@ -14,7 +14,6 @@ from coordination.locks.observe.importer import LockImporter
 from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.locks.stores.backends import event_sources
 from coordination.observing.polling_loop import PollIntervals, drain, run_loop
-from coordination.observing.records import Intervention
 from coordination.observing.tables import Cursor, Event
 from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.locks.observers import (
@@ -245,5 +244,5 @@ def test_unreadable_or_unstorable_events_do_not_block_the_import(own: OwnRedis) 
 
     found = [kind for kind in kinds("a") if kind != "resynced"]
     assert found == ["granted", "released", "granted", "forced", "granted", "released"]
-    assert "😀" in Intervention.objects.get().reason
+    assert "😀" in LockGrant.objects.get(ended="forced").reason
     assert (record("a").gap, record("a").holding) == (False, 0)

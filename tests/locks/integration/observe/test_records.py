@@ -17,7 +17,7 @@ from coordination.locks.stores.backends import lock_store
 from coordination.observing.event_log import EventLog
 from coordination.observing.polling_loop import drain
 from coordination.observing.rebuild import rebuild
-from coordination.observing.records import Intervention, Verdict
+from coordination.observing.records import Verdict
 from coordination.observing.tables import Event
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.locks.observers import (
@@ -83,9 +83,8 @@ def test_a_lock_becomes_a_record_with_its_grants(own: OwnRedis) -> None:
     assert kinds("a") == expected.split()
 
 
-def beside_records() -> tuple[list[dict[str, Any]], ...]:
-    interventions = Intervention.objects.order_by("event_id").values()
-    return list(interventions), list(LockRefusal.objects.values("key", "token"))
+def beside_records() -> list[Any]:
+    return list(LockRefusal.objects.values("key", "token"))
 
 
 def test_records_rebuilt_from_events_are_the_same(own: OwnRedis) -> None:
@@ -110,7 +109,7 @@ def test_records_rebuilt_from_events_are_the_same(own: OwnRedis) -> None:
     assert before == (records(), grants(), told)
 
 
-def test_operator_action_is_recorded_once_for_all_holders(own: OwnRedis) -> None:
+def test_operator_action_is_recorded_for_all_holders(own: OwnRedis) -> None:
     permits = [held(semaphore("s", permits=3).acquire()) for _ in range(2)]
     lock.request_revoke("s", kind="semaphore", actor="m.keller", reason="soon", grace=60)
     observe()
@@ -121,12 +120,6 @@ def test_operator_action_is_recorded_once_for_all_holders(own: OwnRedis) -> None
     lock.force_release("s", kind="semaphore", actor="m.keller", reason="now")
     observe()
 
-    found = Intervention.objects.order_by("at").values_list("action", "actor", "name", "reason")
-    name = "redis semaphore s"
-    assert list(found) == [
-        ("request_revoke", "m.keller", name, "soon"),
-        ("force_release", "m.keller", name, "now"),
-    ]
     forced = LockGrant.objects.filter(ended="forced", actor="m.keller", reason="now")
     assert {grant.token for grant in forced} == {each.token for each in permits}
 

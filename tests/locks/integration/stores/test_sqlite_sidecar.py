@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 from django.db import connections
 
-from coordination import checks, counter, lock, queue
-from coordination.exceptions import NotSupportedByStore, StoreUnavailable
+from coordination import checks, counter, lock, queue, registry
+from coordination.exceptions import NotSupportedByStore
 from coordination.locks.stores.backends import lock_store
+from coordination.migrations._format_10.lock_file import merge_old_file
 from tests.support.locks.lock_stores import SQLITE, sqlite_locks
 
 __all__ = ["sqlite_locks"]
@@ -57,6 +58,9 @@ def test_locks_and_tokens_of_an_old_file_are_merged(database):
     lock_store("old").raise_tokens(2**60)
     old = try_lock("old")
 
+    for _ in range(2):
+        merge_old_file(registry.settings_of("first"))
+
     assert try_lock("first") is None
     assert try_lock("second") is None
     assert try_lock("old", "other") is None
@@ -74,8 +78,8 @@ def test_foreign_file_at_the_old_path_is_left_alone(database, tmp_path):
     with closing(sqlite3.connect(foreign)) as connection:
         connection.execute("CREATE TABLE theirs (n)")
 
-    with pytest.raises(StoreUnavailable, match="Move the file"):
-        try_lock("first")
+    merge_old_file(registry.settings_of("first"))
+
     assert not foreign.is_symlink()
 
 

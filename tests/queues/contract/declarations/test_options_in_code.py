@@ -7,11 +7,10 @@ import pytest
 from django.db import transaction
 
 from coordination import consumer, queue
-from coordination.doctor import queue_options
 from coordination.exceptions import InvalidArgument, QueueFull
 from coordination.queues import declared_consumers
 from coordination.queues.client import acknowledgements
-from coordination.queues.core.types import Capability, SavedOptions
+from coordination.queues.core.types import Capability
 from coordination.queues.stores import declaration_cache
 from coordination.queues.stores.option_resolution import options_in_code
 from tests.support.databases import ALIASES
@@ -48,10 +47,6 @@ def deploy(made, using, name, restart):
 
 def configure(settings, **queues):
     settings.COORDINATION = settings.COORDINATION | {"QUEUES": queues}
-
-
-def save_as_earlier_release(q, **fields):
-    q.store.save_declaration(replace(q.declared, saved=SavedOptions(), **fields), replace=True)
 
 
 @pytest.mark.core(1)
@@ -109,7 +104,8 @@ def test_running_consumer_only_restores_lost_options(q, using, deploy, restart):
     deploy(max_attempts=3)
     continue_old_consumer()
     assert q.declared.max_attempts == 3
-    save_as_earlier_release(q)
+    without_consumer = replace(q.declared.saved, consumer=None, ever_in_code=())
+    q.store.save_declaration(replace(q.declared, saved=without_consumer), replace=True)
     continue_old_consumer()
     assert q.declared.max_attempts == 2
 
@@ -144,19 +140,6 @@ def test_redeclared_value_applies_unless_the_code_names_the_option(made, deploy)
     assert made().declared.max_attempts == 2
     deploy()
     assert made().declared.max_attempts == 8
-
-
-def test_earlier_releases_values_are_kept_and_reported(q, using, deploy):
-    def warnings():
-        return list(queue_options._check_queue(using, q.name))
-
-    save_as_earlier_release(q, max_attempts=7, visibility_ms=1_000)
-    deploy(visibility=2)
-    assert (q.declared.max_attempts, q.declared.visibility_ms) == (7, 2_000)
-    (warning,) = warnings()
-    assert "redeclare(max_attempts=None)" in warning.hint
-    assert q.redeclare(max_attempts=None).max_attempts == 5
-    assert warnings() == []
 
 
 @pytest.mark.sample(1, of="using")

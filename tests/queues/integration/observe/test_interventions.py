@@ -5,7 +5,6 @@ import secrets
 import pytest
 
 from coordination import queue
-from coordination.observing.records import Intervention
 from coordination.queues import operations
 from coordination.queues.bulk import runner
 from coordination.queues.bulk.steps import STEP_SIZE
@@ -50,7 +49,7 @@ pytestmark = [
 BY = {"actor": "m.keller", "reason": "the address book was empty"}
 
 
-def test_multi_step_operation_is_one_intervention(any_store: str) -> None:
+def test_multi_step_operation_is_counted_whole(any_store: str) -> None:
     q = queue("a")
     q.publish_many(range(2 * STEP_SIZE + 5))
     place = QueueRef(store=any_store, name="a")
@@ -63,8 +62,6 @@ def test_multi_step_operation_is_one_intervention(any_store: str) -> None:
     observe()
 
     assert operations.get_bulk(wanted.op).state == BulkState.DONE
-    (row,) = Intervention.objects.all()
-    assert (row.action, row.name, row.actor) == ("purge", f"{any_store} a", "m.keller")
     make_sampler().step()
     found = query.queue_detail(f"{any_store} a", now_ms())
     assert found is not None
@@ -87,9 +84,6 @@ def test_single_message_actions_appear_in_its_history(any_store: str) -> None:
     assert (message(ids[0], queue="a").state, message(ids[0], queue="a").attempts) == ("waiting", 0)
     assert message(ids[1], queue="a.dlq").state == "purged"
     assert message(ids[2], queue="b").source == "a.dlq"
-    told = {row.action: row.name for row in Intervention.objects.all()}
-    assert told["purge"] == f"{any_store} a.dlq"
-    assert set(told) == {"redrive", "purge", "move"}
     make_sampler().step()
     found = query.queue_detail(f"{any_store} a", now_ms())
     assert found is not None

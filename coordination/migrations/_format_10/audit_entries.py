@@ -1,20 +1,22 @@
-"""Copies interventions from before the audit log into it, marked as imported.
+"""Copies the operators' actions of 0.1.0 into the audit log, marked as imported.
 
 Only actions older than the log's first own entry are copied, because later ones have entries of
-their own. `migrate` copies the rows that exist, and the observer those that it projects later.
+their own. The log commits each entry by itself and knows its source, so a repeat skips it.
 """
 
-import logging
 from typing import Final
 
+from django.apps.registry import Apps
+from django.core.management import CommandError
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+
+from coordination import conf
 from coordination.audit import repository
 from coordination.audit.actions import Action, EntryStatus
 from coordination.audit.api import new_entry
-from coordination.connections.django_db import database
 from coordination.exceptions import CoordinationError
 from coordination.kernel.names import split_quoted_name
-
-logger = logging.getLogger("coordination.audit")
+from coordination.migrations._postgresql import exists
 
 _ACTIONS: Final = {
     "lock force_release": Action.FORCE_RELEASE_LOCK,
@@ -40,7 +42,6 @@ _ACTIONS: Final = {
 _KEY_PREFIXES: Final = {"lock": ("store", "kind"), "counter": ("store",), "queue": ("store",)}
 """The words that precede the object's name in an old row's `name`."""
 _REQUESTED: Final = {"commit": "committed", "abort": "aborted"}
-_HAS_LOG: Final = "SELECT to_regclass('concord_audit_entry') IS NOT NULL"
 # A redrive also left a "move" row for its dead-letter queue. Acknowledging a transaction also
 # acknowledged its violations. A store's clock may be behind the database's, so an action that has
 # its own entry can look older than the first entry.
@@ -71,27 +72,31 @@ FROM earlier x, first WHERE x.at < first.at
         WHERE (e.source, e.object, e.actor) = ('', x.object, x.actor)
             AND btrim(e.reason) = btrim(x.reason)
             AND e.at BETWEEN x.at AND x.at + interval '1 minute')
-ORDER BY x.at, x.source LIMIT %s
+ORDER BY x.at, x.source
 """
 
 
-def import_earlier_actions(using: str, *, limit: int | None = None) -> None:
-    """Copy operator actions that predate the audit log into it.
-
-    Each action is copied once, even if calls run concurrently. If the audit log cannot be written,
-    for example because it has no HMAC key, log a warning and leave the remaining actions to the
-    next call. Raises the errors of `database.run`.
-    """
-    if not database.is_postgresql(using):
+def import_interventions(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
+    """Raise CommandError unless every such action is in the audit log afterwards."""
+    tables = ("concord_intervention", "concord_violation", "concord_audit_entry")
+    if not exists(schema_editor, *tables):
         return
-    if not database.value(using, _HAS_LOG):
+    if schema_editor.collect_sql:
+        schema_editor.execute(f"-- Python copies these rows into the audit log:{_PENDING}", None)
         return
-    for source, at, *texts in database.rows(using, _PENDING, (limit,)):
+    with schema_editor.connection.cursor() as cursor:
+        cursor.execute(_PENDING)
+        pending = cursor.fetchall()
+    if not pending or schema_editor.connection.alias != conf.current().transactions.using:
+        return
+    for source, at, *texts in pending:
         try:
             repository.append(_entry(source, at, *texts))
-        except CoordinationError as error:
-            logger.warning("Earlier interventions are not in the audit log yet: %s", error)
-            return
+        except (CoordinationError, ValueError) as error:
+            raise CommandError(
+                f"Concord cannot copy {source} into the audit log, so it has kept the table "
+                f"concord_intervention. Run migrate again after the fix. {error}"
+            ) from error
 
 
 def _entry(source: str, at: str, *texts: str) -> dict[str, object]:

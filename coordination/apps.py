@@ -86,7 +86,7 @@ class CoordinationConfig(AppConfig):
 def _set_up_celery() -> None:
     """Connect to Celery now if the project uses it, and to any app that it creates later."""
     from coordination.celery_support.usage import is_celery_in_use
-    from coordination.connections import celery_patches
+    from coordination.connections.celery import patches as celery_patches
 
     if is_celery_in_use():
         from coordination.celery_support import application

@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any, Final
 
 from coordination import conf
-from coordination.connections import celery_mailboxes
-from coordination.connections.celery_broker import TIMEOUT_S, broker_of
+from coordination.connections.celery import mailboxes as celery_mailboxes
+from coordination.connections.celery.broker import TIMEOUT_S, broker_of
 
 _ADDRESS: Final = re.compile(r"[0-9a-f]{32}")
 

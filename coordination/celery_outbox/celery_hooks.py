@@ -16,7 +16,9 @@ from django.core.exceptions import ImproperlyConfigured
 
 from coordination import conf
 from coordination.celery_outbox.core.row_header import HEADER
-from coordination.connections import celery_compat, celery_deliveries, celery_patches
+from coordination.connections.celery import compat as celery_compat
+from coordination.connections.celery import deliveries as celery_deliveries
+from coordination.connections.celery import patches as celery_patches
 
 
 def is_enabled() -> bool:

@@ -12,10 +12,11 @@ from coordination import conf
 from coordination.celery_outbox.core import row_header, second_copies
 from coordination.celery_outbox.core.row_header import HEADER, RowHeader
 from coordination.celery_outbox.core.second_copies import QueueConsumers, SecondCopy, TaskKind
-from coordination.connections import celery_broker, celery_strategies
-from coordination.connections.celery_broker import BrokerMessage
-from coordination.connections.celery_calls import SUCCESSORS_HEADER
-from coordination.connections.celery_messages import EncodedMessage
+from coordination.connections.celery import broker as celery_broker
+from coordination.connections.celery import strategies as celery_strategies
+from coordination.connections.celery.broker import BrokerMessage
+from coordination.connections.celery.calls import SUCCESSORS_HEADER
+from coordination.connections.celery.messages import EncodedMessage
 from coordination.exceptions import CoordinationError
 
 logger = logging.getLogger(__name__)

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from coordination.celery_outbox.encryption_contexts import of_payload
-from coordination.connections.celery_messages import EncodedMessage
+from coordination.connections.celery.messages import EncodedMessage
 from coordination.security.encryption import decrypt_bytes, encrypt_bytes
 
 

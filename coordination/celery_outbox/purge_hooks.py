@@ -9,7 +9,7 @@ import os
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from coordination.connections import celery_patches
+from coordination.connections.celery import patches as celery_patches
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -52,7 +52,8 @@ def _record(app: Any, queues: Collection[str], connection: Any, purged_at: float
     if not apps.ready and not apps.loading:
         django.setup()
     from coordination.celery_outbox import address_reports, purges
-    from coordination.connections import celery_addresses, celery_messages
+    from coordination.connections.celery import addresses as celery_addresses
+    from coordination.connections.celery import messages as celery_messages
 
     is_own = celery_messages.leads_to_broker(connection, app)
     address = celery_addresses.of_app(app) if is_own else celery_addresses.of_connection(connection)

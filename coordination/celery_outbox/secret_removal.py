@@ -24,7 +24,7 @@ from coordination.celery_outbox.row_sql import INDEXED_TABLE, has_state
 from coordination.celery_outbox.stored_calls import StoredCall
 from coordination.celery_outbox.stored_failures import StoredFailure
 from coordination.celery_support import application
-from coordination.connections import celery_results
+from coordination.connections.celery import results as celery_results
 from coordination.exceptions import DecryptionFailed
 from coordination.security import encryption
 from coordination.security.quoted_secrets import Secrets

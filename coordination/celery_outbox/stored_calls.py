@@ -15,8 +15,9 @@ from coordination.celery_outbox.outgoing import (
     SUBSTITUTES_HEADER,
 )
 from coordination.celery_support import application
-from coordination.connections import celery_calls, celery_task_locks
-from coordination.connections.celery_messages import EncodedMessage
+from coordination.connections.celery import calls as celery_calls
+from coordination.connections.celery import task_locks as celery_task_locks
+from coordination.connections.celery.messages import EncodedMessage
 from coordination.security import redaction
 from coordination.security.parameters import Parameters
 from coordination.security.quoted_secrets import Secrets

@@ -13,7 +13,7 @@ from django.apps import apps
 from django.conf import settings
 
 from coordination.celery_support import default_routes
-from coordination.connections import celery_compat
+from coordination.connections.celery import compat as celery_compat
 from coordination.kernel.urls import is_well_formed
 
 NO_BROKER: Final = "no Celery broker is configured (CELERY_BROKER_URL)"

@@ -10,8 +10,8 @@ from typing import Any, Final
 from celery import current_app
 
 from coordination.celery_support import routing
-from coordination.connections import celery_queues
-from coordination.connections.celery_broker import broker_of
+from coordination.connections.celery import queues as celery_queues
+from coordination.connections.celery.broker import broker_of
 
 logger = logging.getLogger(__name__)
 

@@ -11,8 +11,8 @@ from celery import current_task
 
 from coordination.celery_support import relays
 from coordination.celery_support.default_routes import TASK_PREFIX
-from coordination.connections import celery_patches
-from coordination.connections.celery_round_trip import round_trip
+from coordination.connections.celery import patches as celery_patches
+from coordination.connections.celery.round_trip import round_trip
 
 
 def _publish(

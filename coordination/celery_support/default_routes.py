@@ -12,7 +12,8 @@ from celery.app.routes import Router
 from celery.signals import celeryd_after_setup, worker_process_init
 
 from coordination import conf
-from coordination.connections import celery_patches, celery_serializers
+from coordination.connections.celery import patches as celery_patches
+from coordination.connections.celery import serializers as celery_serializers
 
 logger = logging.getLogger(__name__)
 

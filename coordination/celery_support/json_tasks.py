@@ -25,7 +25,7 @@ from coordination.celery_support import (
 )
 from coordination.celery_support.encrypting_proxy import EncryptingProxy
 from coordination.celery_support.task_messages import SIGNED, TaskCall
-from coordination.connections import celery_compat
+from coordination.connections.celery import compat as celery_compat
 from coordination.exceptions import (
     BadSignature,
     CoordinationError,

@@ -14,7 +14,7 @@ from celery.exceptions import QueueNotFound
 from coordination import conf
 from coordination.celery_support import application, senders, sending, task_messages
 from coordination.celery_support.default_routes import TASK_PREFIX
-from coordination.connections import celery_compat
+from coordination.connections.celery import compat as celery_compat
 from coordination.exceptions import InvalidArgument, StoreUnavailable
 
 _DESTINATION = ("queue", "exchange", "exchange_type", "routing_key")

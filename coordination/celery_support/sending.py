@@ -15,8 +15,9 @@ from typing import Any, Final
 from celery import current_app
 
 from coordination import runtime
-from coordination.connections import celery_patches, thread_pools
-from coordination.connections.celery_broker import BoundedCall, CallThreads, broker_of
+from coordination.connections import thread_pools
+from coordination.connections.celery import patches as celery_patches
+from coordination.connections.celery.broker import BoundedCall, CallThreads, broker_of
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
 
 logger = logging.getLogger(__name__)

@@ -22,7 +22,7 @@ from celery.utils.time import maybe_make_aware
 
 from coordination import conf
 from coordination.celery_support import relays, signing_keys
-from coordination.connections import celery_json
+from coordination.connections.celery import json as celery_json
 from coordination.exceptions import BadSignature, InvalidArgument
 from coordination.kernel import signed_envelopes
 from coordination.kernel.signed_envelopes import Envelope

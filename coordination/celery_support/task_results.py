@@ -5,7 +5,7 @@ from typing import Any
 from celery.result import AsyncResult
 
 from coordination.celery_support.task_messages import ENCRYPTED
-from coordination.connections import celery_json
+from coordination.connections.celery import json as celery_json
 from coordination.security import encryption
 
 

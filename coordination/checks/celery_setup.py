@@ -95,7 +95,7 @@ def _check_tasks(app: Any) -> Iterator[CheckMessage]:
 def _check_json_is_accepted(app: Any, settings: Settings) -> Iterator[CheckMessage]:
     """Report a project that needs Concord's tasks, if their workers would reject them."""
     from coordination.celery_support import application, default_routes
-    from coordination.connections import celery_serializers
+    from coordination.connections.celery import serializers as celery_serializers
 
     serves_calls = bool(settings.continuations) or settings.has_callers
     if celery_serializers.accepts(app, "json") or app.conf.task_always_eager:

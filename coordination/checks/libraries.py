@@ -102,7 +102,7 @@ def check_beat_versions(_: Settings) -> Iterator[CheckMessage]:
     app = celery_app()
     if app is None or "coordination." not in (scheduler := str(app.conf.beat_scheduler)):
         return
-    from coordination.connections.celery_compat import daylight_saving_problem
+    from coordination.connections.celery.compat import daylight_saving_problem
 
     if problem := daylight_saving_problem(app):
         yield Warning(

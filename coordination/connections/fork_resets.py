@@ -12,7 +12,8 @@ from django.core.signals import request_started
 from django.db.backends.signals import connection_created
 
 from coordination import runtime
-from coordination.connections import celery_patches, psycopg_patches
+from coordination.connections import psycopg_patches
+from coordination.connections.celery import patches as celery_patches
 from coordination.connections.django_db import patches
 
 _opened_by: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()

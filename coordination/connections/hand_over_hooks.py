@@ -9,7 +9,8 @@ from typing import Any, Final
 from django.conf import settings
 from django.core.signals import request_started
 
-from coordination.connections import celery_patches, channels_patches, psycopg_patches
+from coordination.connections import channels_patches, psycopg_patches
+from coordination.connections.celery import patches as celery_patches
 from coordination.connections.django_db import patches
 from coordination.runtime import hand_overs
 from coordination.runtime.patches.python_patches import after_import

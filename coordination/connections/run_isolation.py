@@ -94,7 +94,7 @@ def _start(*, may_join: bool) -> None:
 def _producer_for(producer: Any, task_name: str) -> Any:
     if not task_name.startswith("coordination."):
         return producer
-    from coordination.connections.celery_broker import in_memory
+    from coordination.connections.celery.broker import in_memory
 
     return in_memory().Producer(auto_declare=False)
 

@@ -14,7 +14,7 @@ from coordination.exceptions import CoordinationError
 from coordination.kernel.urls import MALFORMED
 
 if TYPE_CHECKING:
-    from coordination.connections.celery_broker import Broker
+    from coordination.connections.celery.broker import Broker
 
 CONNECT_S = 4
 
@@ -48,7 +48,7 @@ def app_to_probe() -> Any | None:
 def probe(app: Any) -> Probe:
     """Open one connection to the app's broker. An unreachable broker is reported, not raised."""
     from coordination.celery_support import application
-    from coordination.connections.celery_broker import Broker
+    from coordination.connections.celery.broker import Broker
     from coordination.health.causes import Cause
 
     if application.has_malformed_broker_url(app):

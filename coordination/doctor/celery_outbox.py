@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from coordination import conf
-from coordination.connections.celery_bindings import RouteObstacle
+from coordination.connections.celery.bindings import RouteObstacle
 from coordination.doctor import Probe, ProbeFinding
 from coordination.supervisor import outbox_coverage
 from coordination.supervisor.outbox_coverage import CoverageFact, OutboxCoverage, Protection
@@ -122,7 +122,7 @@ def _routes(app: Any) -> Iterator[tuple[str, Mapping[str, Any]]]:
 
 def _obstacles(app: Any, route: Mapping[str, Any]) -> Iterator[tuple[str, RouteObstacle]]:
     """Yield a description of the route and its obstacle, if it has one."""
-    from coordination.connections import celery_routes
+    from coordination.connections.celery import routes as celery_routes
 
     queue = route.get("queue")
     if obstacle := celery_routes.obstacle_of(app, route):

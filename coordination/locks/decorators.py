@@ -10,7 +10,7 @@ from typing import Any, Literal, Never, Protocol, overload
 
 from asgiref.sync import iscoroutinefunction
 
-from coordination.connections.celery_names import Proxy, Task, current_task
+from coordination.connections.celery.names import Proxy, Task, current_task
 from coordination.exceptions import InvalidArgument, LockTimeout
 from coordination.kernel.callables import layers, signature
 from coordination.kernel.handler_signals import requested_delay_ms

@@ -21,9 +21,10 @@ from coordination.celery_outbox.core.loss_rules import (
 from coordination.celery_outbox.operator import sweeper_presence
 from coordination.celery_outbox.sweeper import broker_records, surroundings
 from coordination.celery_support import application
-from coordination.connections import celery_addresses, celery_markers
-from coordination.connections.celery_broker import Broker
-from coordination.connections.celery_markers import BrokerMarker
+from coordination.connections.celery import addresses as celery_addresses
+from coordination.connections.celery import markers as celery_markers
+from coordination.connections.celery.broker import Broker
+from coordination.connections.celery.markers import BrokerMarker
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock

@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import Any, Literal, Never, Self
 
 from coordination import conf
-from coordination.connections.celery_names import Signature, Task
+from coordination.connections.celery.names import Signature, Task
 from coordination.connections.django_db import stray_writes
 from coordination.connections.django_db.stray_writes import WriteWatch
 from coordination.connections.thread_pools import require_no_event_loop

@@ -21,7 +21,7 @@ from celery.utils.time import maybe_make_aware
 
 from coordination import conf
 from coordination.celery_support import sending
-from coordination.connections import celery_compat
+from coordination.connections.celery import compat as celery_compat
 from coordination.counters.api import counter
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.names import NAME_BYTES_MAX

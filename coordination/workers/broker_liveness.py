@@ -8,7 +8,8 @@ from typing import Any, Final
 from celery.signals import celeryd_after_setup, worker_ready
 
 from coordination import conf
-from coordination.connections import celery_compat, celery_patches
+from coordination.connections.celery import compat as celery_compat
+from coordination.connections.celery import patches as celery_patches
 
 HEARTBEAT_S: Final = 5
 """RabbitMQ's heartbeat. Each side closes the connection after two such intervals of silence."""

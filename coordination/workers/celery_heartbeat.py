@@ -14,7 +14,7 @@ from typing import Any, Final
 from celery.signals import worker_ready, worker_shutdown
 
 from coordination import conf
-from coordination.connections import celery_compat
+from coordination.connections.celery import compat as celery_compat
 from coordination.runtime import clock
 from coordination.workers.heartbeat import INTERVAL_S, ProcessHeartbeat, host
 from coordination.workers.types import JOBS_MAX, ProcessKind, ProcessStatus, RunningTask

@@ -23,7 +23,9 @@ from coordination import conf, registry
 from coordination.celery_support import application
 from coordination.celery_support.default_routes import TASK_PREFIX
 from coordination.celery_support.worker_jobs import confine_signal_actions
-from coordination.connections import celery_compat, celery_control, celery_patches
+from coordination.connections.celery import compat as celery_compat
+from coordination.connections.celery import control as celery_control
+from coordination.connections.celery import patches as celery_patches
 from coordination.runtime import upcalls
 from coordination.runtime.attempt_context import run_attempt
 from coordination.runtime.children import log_handlers, start_method, telemetry

@@ -16,8 +16,8 @@ from weakref import WeakSet
 
 from coordination import conf
 from coordination.celery_support.backlog import count_messages
-from coordination.connections import celery_control
-from coordination.connections.celery_broker import Broker
+from coordination.connections.celery import control as celery_control
+from coordination.connections.celery.broker import Broker
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
 from coordination.runtime.shutdown import background_thread, stop_on_signal

@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("concord_dashboard", "coordination", "dashboard")
 PATCH_MODULES = {
     "coordination/connections/asgiref_patches.py",
-    "coordination/connections/celery_patches.py",
+    "coordination/connections/celery/patches.py",
     "coordination/connections/channels_patches.py",
     "coordination/connections/django_db/patches.py",
     "coordination/connections/isolation_patches.py",

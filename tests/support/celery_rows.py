@@ -14,7 +14,7 @@ from coordination.celery_outbox.outgoing import PARAMETERS_HEADER
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.tables import CeleryMessage
-from coordination.connections.celery_messages import EncodedMessage
+from coordination.connections.celery.messages import EncodedMessage
 from coordination.security.parameters import Parameters
 
 SECOND_US = 1_000_000

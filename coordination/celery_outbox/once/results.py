@@ -8,7 +8,9 @@ from uuid import UUID
 from celery.exceptions import Ignore
 
 from coordination.celery_outbox.encryption_contexts import of_result
-from coordination.connections import celery_compat, celery_messages, celery_serializers
+from coordination.connections.celery import compat as celery_compat
+from coordination.connections.celery import messages as celery_messages
+from coordination.connections.celery import serializers as celery_serializers
 from coordination.queues.inbox.tables import InboxRecord
 from coordination.security.encryption import decrypt_bytes, encrypt_bytes
 

@@ -26,7 +26,7 @@ from coordination.celery_outbox.once import retention
 from coordination.celery_outbox.once.attempts import OnceAttempt, is_running
 from coordination.celery_outbox.once.record_keys import OnceKeys, keys_of
 from coordination.celery_outbox.once.results import OnceOutcome
-from coordination.connections import celery_compat
+from coordination.connections.celery import compat as celery_compat
 from coordination.connections.database_errors import (
     DATABASE_ERRORS,
     ErrorKind,

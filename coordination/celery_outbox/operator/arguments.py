@@ -38,7 +38,7 @@ def decoded_size(row: Any, bytes_max: int) -> int:
     """Return how many bytes `read_call` would parse. Stop counting above `bytes_max`."""
     # These import Celery.
     from coordination.celery_outbox import payloads
-    from coordination.connections import celery_calls
+    from coordination.connections.celery import calls as celery_calls
 
     if row.payload is None:
         return 0
@@ -75,7 +75,7 @@ def undecoded_type(row: Any) -> str | None:
     """Return the content type of a row's body, if only the project's own code could decode it."""
     # These import Celery.
     from coordination.celery_outbox import payloads
-    from coordination.connections import celery_calls
+    from coordination.connections.celery import calls as celery_calls
 
     try:
         message = payloads.from_payload(row.payload or b"", row.id)

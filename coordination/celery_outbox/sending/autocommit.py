@@ -17,8 +17,8 @@ from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.sending import publishing
 from coordination.celery_outbox.sending.new_rows import NewMessages
 from coordination.celery_outbox.sending.repository import SavedMessages
-from coordination.connections import celery_messages
-from coordination.connections.celery_refusals import FinalRefusal
+from coordination.connections.celery import messages as celery_messages
+from coordination.connections.celery.refusals import FinalRefusal
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
 from coordination.connections.database_waits import outlast_outage
 from coordination.connections.django_db.database import in_transaction

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from coordination.celery_outbox.signals import task_cancelled
-from coordination.connections.celery_calls import DecodedCall
-from coordination.connections.celery_task_locks import Unlock
+from coordination.connections.celery.calls import DecodedCall
+from coordination.connections.celery.task_locks import Unlock
 from coordination.security.encryption import for_logging
 
 logger = logging.getLogger(__name__)

@@ -16,9 +16,10 @@ from coordination.celery_outbox.sending import cancellations
 from coordination.celery_outbox.sending.cancellations import CancelledMessage, CancelReason
 from coordination.celery_outbox.signals import task_cancelled
 from coordination.celery_support import application
-from coordination.connections import celery_calls, celery_task_locks
-from coordination.connections.celery_calls import DecodedCall
-from coordination.connections.celery_task_locks import Unlock
+from coordination.connections.celery import calls as celery_calls
+from coordination.connections.celery import task_locks as celery_task_locks
+from coordination.connections.celery.calls import DecodedCall
+from coordination.connections.celery.task_locks import Unlock
 from coordination.exceptions import DecryptionFailed
 
 BATCH_ROWS: Final = 500

@@ -24,14 +24,12 @@ from coordination.celery_outbox.sending import autocommit, call_notes, cancellat
 from coordination.celery_outbox.sending.uncommitted import CalledTask
 from coordination.celery_support import application, sending
 from coordination.celery_support.default_routes import TASK_PREFIX
-from coordination.connections import (
-    celery_calls,
-    celery_messages,
-    celery_patches,
-    celery_task_locks,
-    thread_pools,
-)
-from coordination.connections.celery_messages import RecordingProducer
+from coordination.connections import thread_pools
+from coordination.connections.celery import calls as celery_calls
+from coordination.connections.celery import messages as celery_messages
+from coordination.connections.celery import patches as celery_patches
+from coordination.connections.celery import task_locks as celery_task_locks
+from coordination.connections.celery.messages import RecordingProducer
 from coordination.connections.django_db import atomic_blocks, stray_writes, testcase
 from coordination.connections.django_db.async_connection_thread import outside_event_loop
 from coordination.connections.django_db.stray_writes import WriteWatch

@@ -13,7 +13,7 @@ from coordination.celery_outbox.core.loss_rules import LEASE_US
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, TABLE
-from coordination.connections import celery_addresses
+from coordination.connections.celery import addresses as celery_addresses
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db import atomic_blocks
 from coordination.runtime import clock

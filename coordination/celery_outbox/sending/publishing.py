@@ -20,9 +20,12 @@ from coordination.celery_outbox.sending import consumers, sent_marks
 from coordination.celery_outbox.sending.consumers import ByQueue
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_support import sending
-from coordination.connections import celery_addresses, celery_broker, celery_refusals, celery_routes
-from coordination.connections.celery_broker import BrokerReply
-from coordination.connections.celery_refusals import FinalRefusal
+from coordination.connections.celery import addresses as celery_addresses
+from coordination.connections.celery import broker as celery_broker
+from coordination.connections.celery import refusals as celery_refusals
+from coordination.connections.celery import routes as celery_routes
+from coordination.connections.celery.broker import BrokerReply
+from coordination.connections.celery.refusals import FinalRefusal
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.exceptions import CoordinationError, OutcomeUnknown, Unroutable
 from coordination.failpoints import hit

@@ -16,7 +16,7 @@ from coordination.celery_outbox.core.states import COPY_DAYS, ENDED, CeleryState
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END
-from coordination.connections.celery_refusals import FinalRefusal, PartlyRefused
+from coordination.connections.celery.refusals import FinalRefusal, PartlyRefused
 from coordination.exceptions import OutcomeUnknown
 
 _DUE: Final = f"""

@@ -17,7 +17,7 @@ from coordination.celery_outbox.sending.uncommitted import (
     UncommittedTasks,
     UnsavedTask,
 )
-from coordination.connections import celery_messages
+from coordination.connections.celery import messages as celery_messages
 from coordination.connections.django_db import atomic_blocks, patches, transaction_events
 from coordination.connections.django_db.atomic_blocks import used_connections
 from coordination.connections.django_db.database import has_transaction

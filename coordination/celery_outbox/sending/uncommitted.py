@@ -17,8 +17,8 @@ from coordination.celery_outbox.sending.cancellations import CancelledMessage
 from coordination.celery_outbox.sending.new_rows import NewMessages
 from coordination.celery_outbox.sending.row_buffer import RowBuffer
 from coordination.celery_outbox.signals import task_cancelled
-from coordination.connections import celery_calls
-from coordination.connections.celery_task_locks import Unlock
+from coordination.connections.celery import calls as celery_calls
+from coordination.connections.celery.task_locks import Unlock
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db import atomic_blocks
 from coordination.connections.django_db.transaction_events import CommitStatus, EndCallback

@@ -6,9 +6,10 @@ from typing import Any, Final, NamedTuple
 from coordination import conf
 from coordination.celery_outbox import address_reports, queue_workers
 from coordination.celery_outbox.core.vanishing import BrokerEvidence
-from coordination.connections import celery_addresses, celery_markers
-from coordination.connections.celery_broker import TIMEOUT_S, broker_of
-from coordination.connections.celery_markers import MarkerState
+from coordination.connections.celery import addresses as celery_addresses
+from coordination.connections.celery import markers as celery_markers
+from coordination.connections.celery.broker import TIMEOUT_S, broker_of
+from coordination.connections.celery.markers import MarkerState
 
 UNWATCHED_US: Final = 60_000_000
 """After this long, the rows of a broker whose sweeper is silent are held."""

@@ -20,9 +20,10 @@ from coordination.celery_outbox.row_sql import INDEXED_TABLE, UNREPORTED_US, has
 from coordination.celery_outbox.sending.publishing import BATCH_BYTES
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.sweeper import surroundings
-from coordination.connections import celery_events, celery_results
-from coordination.connections.celery_broker import broker_of
-from coordination.connections.celery_messages import EncodedMessage
+from coordination.connections.celery import events as celery_events
+from coordination.connections.celery import results as celery_results
+from coordination.connections.celery.broker import broker_of
+from coordination.connections.celery.messages import EncodedMessage
 from coordination.exceptions import CoordinationError, DecryptionFailed, Unroutable
 
 logger = logging.getLogger(__name__)

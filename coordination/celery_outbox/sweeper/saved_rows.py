@@ -12,7 +12,7 @@ from coordination.celery_outbox.sending.consumers import ByQueue
 from coordination.celery_outbox.sending.publishing import BATCH_BYTES, LeasedBatch
 from coordination.celery_outbox.sending.repository import SavedMessages, TakenRow
 from coordination.celery_outbox.sweeper import surroundings
-from coordination.connections import celery_addresses
+from coordination.connections.celery import addresses as celery_addresses
 from coordination.exceptions import DecryptionFailed
 from coordination.runtime import clock
 

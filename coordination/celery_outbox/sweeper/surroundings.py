@@ -18,8 +18,10 @@ from coordination.celery_outbox.sweeper import broker_records, sweep_states
 from coordination.celery_outbox.sweeper.broker_records import BrokerAddresses
 from coordination.celery_outbox.sweeper.repository import DueMessages, has_outbox
 from coordination.celery_support import application
-from coordination.connections import celery_addresses, celery_consumers, celery_queues
-from coordination.connections.celery_broker import TIMEOUT_S, broker_of
+from coordination.connections.celery import addresses as celery_addresses
+from coordination.connections.celery import consumers as celery_consumers
+from coordination.connections.celery import queues as celery_queues
+from coordination.connections.celery.broker import TIMEOUT_S, broker_of
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.introspection import writable_aliases
 from coordination.exceptions import CoordinationError

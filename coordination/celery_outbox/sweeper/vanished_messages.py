@@ -22,7 +22,7 @@ from coordination.celery_outbox.sending import discards
 from coordination.celery_outbox.sweeper import surroundings
 from coordination.celery_outbox.sweeper.repository import RESEND, SUSPECT, DueMessages
 from coordination.celery_outbox.sweeper.surroundings import Surroundings
-from coordination.connections import celery_routes
+from coordination.connections.celery import routes as celery_routes
 
 logger = logging.getLogger(__name__)
 

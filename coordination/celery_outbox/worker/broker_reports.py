@@ -13,8 +13,8 @@ from coordination.celery_outbox import queue_workers
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.worker.repository import ClaimedMessages
-from coordination.connections import celery_mailboxes
-from coordination.connections.celery_broker import TIMEOUT_S, broker_of
+from coordination.connections.celery import mailboxes as celery_mailboxes
+from coordination.connections.celery.broker import TIMEOUT_S, broker_of
 from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
 from coordination.runtime import clock
 

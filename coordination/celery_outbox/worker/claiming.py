@@ -36,8 +36,8 @@ from coordination.celery_outbox.worker.repository import (
     ClaimedMessages,
     GrantedClaim,
 )
-from coordination.connections import celery_compat
-from coordination.connections.celery_messages import FIRST_TRY_HEADER
+from coordination.connections.celery import compat as celery_compat
+from coordination.connections.celery.messages import FIRST_TRY_HEADER
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.database_waits import outlast_outage
 from coordination.connections.django_db import tenants

@@ -9,7 +9,8 @@ from coordination import conf
 from coordination.celery_outbox import hidden_arguments, stored_failures
 from coordination.celery_outbox.hidden_arguments import CanvasCall
 from coordination.celery_outbox.stored_failures import StoredFailure
-from coordination.connections import celery_calls, celery_results
+from coordination.connections.celery import calls as celery_calls
+from coordination.connections.celery import results as celery_results
 from coordination.security.encryption import for_logging
 from coordination.security.quoted_secrets import Secrets
 from coordination.security.tracebacks import traceback_text

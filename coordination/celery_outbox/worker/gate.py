@@ -35,8 +35,9 @@ from coordination.celery_outbox.worker.request_states import (
     GatedRequests,
     RequestState,
 )
-from coordination.connections import celery_events, celery_requests
-from coordination.connections.celery_requests import LoopWakeup, PoolOutcome
+from coordination.connections.celery import events as celery_events
+from coordination.connections.celery import requests as celery_requests
+from coordination.connections.celery.requests import LoopWakeup, PoolOutcome
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)

@@ -9,7 +9,8 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import Any, Final
 
-from coordination.connections import celery_compat, celery_requests
+from coordination.connections.celery import compat as celery_compat
+from coordination.connections.celery import requests as celery_requests
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)

@@ -8,8 +8,8 @@ from coordination.celery_outbox.core.states import CeleryState, LossReason
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.worker.repository import ClaimRequest, GrantedClaim
-from coordination.connections import celery_compat
-from coordination.connections.celery_requests import PoolOutcome
+from coordination.connections.celery import compat as celery_compat
+from coordination.connections.celery.requests import PoolOutcome
 
 
 def ending_of(

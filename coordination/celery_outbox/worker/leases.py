@@ -18,7 +18,9 @@ from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.worker import requests
 from coordination.celery_outbox.worker.busy_time import BusyTime
 from coordination.celery_outbox.worker.repository import ClaimedMessages
-from coordination.connections import celery_addresses, celery_compat, celery_requests
+from coordination.connections.celery import addresses as celery_addresses
+from coordination.connections.celery import compat as celery_compat
+from coordination.connections.celery import requests as celery_requests
 from coordination.runtime import clock
 
 PREFETCH_MAX: Final = 2**31 - 1

@@ -21,8 +21,10 @@ from coordination.celery_outbox.worker.own_strategies import OwnStrategies
 from coordination.celery_outbox.worker.recorder import DatabaseRecorder
 from coordination.celery_outbox.worker.reporter import WorkerReporter
 from coordination.celery_outbox.worker.repository import ClaimedMessages
-from coordination.connections import celery_compat, celery_patches, celery_routes
-from coordination.connections.celery_messages import EXPIRED_HEADER
+from coordination.connections.celery import compat as celery_compat
+from coordination.connections.celery import patches as celery_patches
+from coordination.connections.celery import routes as celery_routes
+from coordination.connections.celery.messages import EXPIRED_HEADER
 
 FIRST_CONTACT_S: Final = 5.0
 

@@ -5,7 +5,9 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 from weakref import WeakSet
 
-from coordination.connections import celery_patches, celery_requests, celery_routes
+from coordination.connections.celery import patches as celery_patches
+from coordination.connections.celery import requests as celery_requests
+from coordination.connections.celery import routes as celery_routes
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)

@@ -15,8 +15,8 @@ from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.worker import broker_reports
 from coordination.celery_outbox.worker.leases import WorkerLeases
 from coordination.celery_outbox.worker.recorder import RENEW_S, DatabaseRecorder
-from coordination.connections import celery_queues
-from coordination.connections.celery_broker import TIMEOUT_S, broker_of
+from coordination.connections.celery import queues as celery_queues
+from coordination.connections.celery.broker import TIMEOUT_S, broker_of
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock, native_threads
 

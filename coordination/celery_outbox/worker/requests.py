@@ -10,8 +10,9 @@ from coordination.celery_outbox.core.row_header import HEADER, RowHeader
 from coordination.celery_outbox.once.decorator import has_once
 from coordination.celery_outbox.sending.interception import covers
 from coordination.celery_outbox.worker.repository import ClaimRequest, GrantedClaim
-from coordination.connections import celery_bindings, celery_routes
-from coordination.connections.celery_messages import FIRST_TRY_HEADER
+from coordination.connections.celery import bindings as celery_bindings
+from coordination.connections.celery import routes as celery_routes
+from coordination.connections.celery.messages import FIRST_TRY_HEADER
 
 WORKER_KEY: Final = "concord_worker"
 """The entry with which a worker's main process adds its name to a request."""

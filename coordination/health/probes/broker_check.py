@@ -6,7 +6,7 @@ from typing import Any
 
 from coordination.celery_support import application
 from coordination.celery_support.backlog import backlog
-from coordination.connections.celery_broker import Broker
+from coordination.connections.celery.broker import Broker
 from coordination.exceptions import StoreUnavailable, Unroutable
 from coordination.health.causes import ROLE_CAUSES
 from coordination.health.facts import WaitingTasks

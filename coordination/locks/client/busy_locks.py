@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, Final, cast
 
 from coordination.celery_support import sending
-from coordination.connections.celery_names import Reject, Retry
+from coordination.connections.celery.names import Reject, Retry
 from coordination.exceptions import LockTimeout
 from coordination.kernel.callables import layers
 from coordination.locks.client import retry_pacing

@@ -120,7 +120,7 @@ def _broker_address() -> str:
     from celery import current_app
 
     from coordination.celery_support import application
-    from coordination.connections import celery_addresses
+    from coordination.connections.celery import addresses as celery_addresses
 
     application.import_projects_app()
     return celery_addresses.of_app(current_app)

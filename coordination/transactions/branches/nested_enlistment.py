@@ -9,7 +9,7 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
-from coordination.connections import celery_names  # noqa: F401 - before `dispatch` imports Celery
+from coordination.connections.celery import names as celery_names  # noqa: F401 - before `dispatch` imports Celery
 from coordination.connections.django_db import atomic_blocks
 from coordination.failpoints import hit
 from coordination.transactions.core.types import BranchWork, Phase, Protocol

@@ -9,7 +9,7 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from coordination.connections.celery_names import SoftTimeLimitExceeded
+from coordination.connections.celery.names import SoftTimeLimitExceeded
 from coordination.connections.django_db import atomic_blocks
 from coordination.runtime import clock
 from coordination.runtime.attempt_context import is_worker_job

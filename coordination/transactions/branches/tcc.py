@@ -26,7 +26,7 @@ from typing import Any
 import django.db
 from django.db import connections
 
-from coordination.connections.celery_names import SoftTimeLimitExceeded
+from coordination.connections.celery.names import SoftTimeLimitExceeded
 from coordination.connections.django_db import (
     atomic_blocks,
     database,

@@ -8,7 +8,7 @@ from django.db import connections
 
 from coordination import conf
 from coordination.celery_support import signatures
-from coordination.connections.celery_names import Signature, Task, current_task
+from coordination.connections.celery.names import Signature, Task, current_task
 from coordination.connections.django_db import database
 from coordination.consensus.core.reserved_names import PAXOS
 from coordination.consensus.stores.backends import registers_of

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from coordination.connections.celery_names import SoftTimeLimitExceeded
+from coordination.connections.celery.names import SoftTimeLimitExceeded
 from coordination.connections.django_db import atomic_blocks, database
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock, deadlines

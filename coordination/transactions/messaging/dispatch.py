@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from coordination.celery_support import routing
-from coordination.connections.celery_names import SoftTimeLimitExceeded
+from coordination.connections.celery.names import SoftTimeLimitExceeded
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
 from coordination.kernel import typed_values

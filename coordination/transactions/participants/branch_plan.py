@@ -12,7 +12,7 @@ from typing import Any
 from django.db import connections
 
 from coordination import conf
-from coordination.connections.celery_names import current_app
+from coordination.connections.celery.names import current_app
 from coordination.connections.django_db import tenants
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.json_values import ARGUMENTS_SETTING, json_arguments

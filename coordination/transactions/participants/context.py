@@ -121,7 +121,7 @@ class Context:
         confirm, cancel or compensate.
         """
         from coordination.celery_support import signatures
-        from coordination.connections.celery_names import Signature, Task
+        from coordination.connections.celery.names import Signature, Task
 
         if self.remaining_ms is None and not self.after_decision:
             raise InvalidArgument(

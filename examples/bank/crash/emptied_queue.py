@@ -15,8 +15,8 @@ from django.utils.translation import gettext_lazy as _
 from coordination import conf
 from coordination.celery_outbox.core.states import ENDED
 from coordination.celery_outbox.row_changes import messages
-from coordination.connections import celery_markers
-from coordination.connections.celery_broker import TIMEOUT_S, broker_of
+from coordination.connections.celery import markers as celery_markers
+from coordination.connections.celery.broker import TIMEOUT_S, broker_of
 from coordination.exceptions import CoordinationError
 from coordination.translatable import Text
 from examples.bank.loyalty import award_point, read_points

@@ -14,7 +14,7 @@ from pytest_django import Settings
 
 from coordination import checks, conf, failpoints, registry, tasks
 from coordination.celery_support import application
-from coordination.connections import celery_compat
+from coordination.connections.celery import compat as celery_compat
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.transactions.participants import registry as transaction_registry
 from tests.support.celery_outbox.serializers import OWN_JSON, SEALED, own_serializers  # noqa: F401

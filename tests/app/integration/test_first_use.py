@@ -155,7 +155,7 @@ def test_engine_imports_celery_only_while_other_threads_must_wait(run, module):
     program = f"""
 class Guard:
     def find_spec(self, name, *_):
-        assert name != "celery" or "coordination.connections.celery_names" in sys.modules
+        assert name != "celery" or "coordination.connections.celery.names" in sys.modules
 
 sys.meta_path.insert(0, Guard())
 import coordination.{module}

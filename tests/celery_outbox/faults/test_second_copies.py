@@ -19,7 +19,7 @@ ROUTES = {
 DEFER = """
 from coordination.celery_outbox.sending import sent_marks
 from coordination.celery_outbox.sending.consumers import cache
-from coordination.connections.celery_addresses import of_app
+from coordination.connections.celery.addresses import of_app
 until(lambda: cache.get("default", of_app(app)))
 """
 

@@ -10,8 +10,8 @@ from kombu import Exchange, Queue
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.sending import publishing, sent_marks
 from coordination.celery_outbox.sweeper import job, saved_rows
-from coordination.connections import celery_addresses
-from coordination.connections.celery_broker import Broker
+from coordination.connections.celery import addresses as celery_addresses
+from coordination.connections.celery.broker import Broker
 from tests.support.celery_outbox.in_process import LocalApp, as_in_production, shop
 from tests.support.celery_outbox.stopped_clocks import (
     DAY_US,

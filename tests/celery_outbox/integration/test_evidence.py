@@ -13,7 +13,8 @@ from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.signals import task_cancelled
 from coordination.celery_outbox.sweeper import due_times, job, repository, surroundings
 from coordination.celery_outbox.tables import CeleryBroker, CeleryPurge
-from coordination.connections import celery_addresses, celery_consumers
+from coordination.connections.celery import addresses as celery_addresses
+from coordination.connections.celery import consumers as celery_consumers
 from tests.support.celery_outbox.in_process import as_in_production, shop
 from tests.support.celery_outbox.stepped_worker import RENEW_S, worker
 from tests.support.celery_outbox.stopped_clocks import (
@@ -174,7 +175,7 @@ def test_purge_that_is_noticed_in_two_waves_is_held_whole(outbox, clocks):
 def test_overdue_poll_of_redis_accounts_for_a_message(
     worker, outbox, clocks, monkeypatch, late_s, state
 ):
-    monkeypatch.setattr("coordination.connections.celery_compat.clock", clocks)
+    monkeypatch.setattr("coordination.connections.celery.compat.clock", clocks)
     outbox.drop("in the lost reply")
     channel = worker.consumer.task_consumer.channel
     with pytest.MonkeyPatch.context() as patch:

@@ -10,7 +10,8 @@ from celery import Celery
 from kombu import Connection
 
 from coordination.celery_outbox.sweeper import broker_records
-from coordination.connections import celery_mailboxes, celery_markers
+from coordination.connections.celery import mailboxes as celery_mailboxes
+from coordination.connections.celery import markers as celery_markers
 from tests.support.queues.rabbitmq_store import node
 from tests.support.waiting import pass_time, until
 

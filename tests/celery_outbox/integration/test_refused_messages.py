@@ -15,8 +15,8 @@ from kombu.exceptions import EncodeError
 from coordination.celery_outbox import payloads, row_changes
 from coordination.celery_outbox.sending import autocommit
 from coordination.celery_outbox.sending.new_rows import NewMessages
-from coordination.connections.celery_broker import Broker
-from coordination.connections.celery_messages import EncodedMessage
+from coordination.connections.celery.broker import Broker
+from coordination.connections.celery.messages import EncodedMessage
 from coordination.exceptions import StoreUnavailable
 from tests.support.celery_outbox.in_process import as_in_production, shop
 from tests.support.celery_outbox.rabbit_outbox import rabbit

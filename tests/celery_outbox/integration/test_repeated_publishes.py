@@ -9,7 +9,7 @@ from kombu import Exchange, Queue
 from coordination.celery_outbox import row_changes
 from coordination.celery_outbox.sending import autocommit, consumers, publishing
 from coordination.celery_outbox.sending.new_rows import NewMessages
-from coordination.connections import celery_broker
+from coordination.connections.celery import broker as celery_broker
 from coordination.exceptions import StoreUnavailable
 from coordination.failpoints import FailpointRaised
 from tests.support.celery_outbox.in_process import LocalApp, as_in_production, shop

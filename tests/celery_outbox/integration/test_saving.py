@@ -10,7 +10,7 @@ from psycopg import sql
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.sending import row_buffer
 from coordination.celery_outbox.tables import CeleryMessage
-from coordination.connections import celery_addresses
+from coordination.connections.celery import addresses as celery_addresses
 from tests.support.celery_outbox.in_process import as_in_production, shop, states, sweep, write
 from tests.support.contexts.rollbacks import SAVEPOINTS, PlannedRollback
 from tests.support.transactions.ledger import execute

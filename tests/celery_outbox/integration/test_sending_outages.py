@@ -9,7 +9,7 @@ from kombu.exceptions import OperationalError
 from coordination.celery_outbox.core.row_header import HEADER
 from coordination.celery_outbox.sending import publishing
 from coordination.celery_outbox.tables import CeleryMessage
-from coordination.connections import celery_broker
+from coordination.connections.celery import broker as celery_broker
 from tests.support.celery_outbox.in_process import (
     LocalApp,
     as_in_production,

@@ -9,8 +9,8 @@ from kombu import Exchange, Queue
 
 from coordination.celery_outbox.sending import publishing, uncommitted
 from coordination.celery_outbox.sweeper import job
-from coordination.connections import celery_broker
-from coordination.connections.celery_broker import Broker
+from coordination.connections.celery import broker as celery_broker
+from coordination.connections.celery.broker import Broker
 from coordination.runtime import deadlines
 from tests.support.celery_outbox.in_process import as_in_production, shop
 from tests.support.celery_outbox.stopped_clocks import (

@@ -24,7 +24,7 @@ from coordination.celery_outbox.sweeper.repository import DueMessages
 from coordination.celery_outbox.sweeper.surroundings import Surroundings
 from coordination.celery_outbox.sweeper.vanished_messages import QueueCheck
 from coordination.celery_outbox.worker.repository import ClaimedMessages, ClaimRequest
-from coordination.connections import celery_consumers
+from coordination.connections.celery import consumers as celery_consumers
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

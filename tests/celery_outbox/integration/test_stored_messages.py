@@ -14,9 +14,9 @@ from kombu.common import Broadcast
 from coordination.celery_outbox.core.row_header import HEADER
 from coordination.celery_outbox.outgoing import SUBSTITUTES_HEADER
 from coordination.celery_outbox.sending import publishing
-from coordination.connections.celery_broker import broker_of
-from coordination.connections.celery_deliveries import QUEUE_HEADER
-from coordination.connections.celery_messages import EncodedMessage
+from coordination.connections.celery.broker import broker_of
+from coordination.connections.celery.deliveries import QUEUE_HEADER
+from coordination.connections.celery.messages import EncodedMessage
 from tests.support.celery_outbox.in_process import LocalApp, shop, states, sweep
 from tests.support.waiting import until
 

@@ -17,7 +17,7 @@ from coordination.celery_outbox.sweeper.repository import DueMessages
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.celery_outbox.worker import repository
 from coordination.celery_outbox.worker.repository import ClaimedMessages, ClaimRequest, Refusal
-from coordination.connections.celery_refusals import MessageRefused, PartlyRefused
+from coordination.connections.celery.refusals import MessageRefused, PartlyRefused
 from tests.support.celery_rows import store_messages
 from tests.support.waiting import until
 

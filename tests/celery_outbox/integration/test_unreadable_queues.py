@@ -9,8 +9,9 @@ from kombu import Connection
 from coordination import conf
 from coordination.celery_outbox.sweeper import broker_records
 from coordination.celery_outbox.tables import CeleryBroker
-from coordination.connections import celery_mailboxes, celery_markers
-from coordination.connections.celery_broker import Broker, broker_of
+from coordination.connections.celery import mailboxes as celery_mailboxes
+from coordination.connections.celery import markers as celery_markers
+from coordination.connections.celery.broker import Broker, broker_of
 from coordination.exceptions import CoordinationError, StoreUnavailable
 from tests.support.celery_outbox.in_process import shop
 from tests.support.celery_outbox.rabbit_outbox import rabbit

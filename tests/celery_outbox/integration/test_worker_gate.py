@@ -12,7 +12,7 @@ from celery.worker import state
 
 from coordination.celery_outbox.worker import main_process
 from coordination.celery_outbox.worker.request_states import RequestState
-from coordination.connections import celery_requests
+from coordination.connections.celery import requests as celery_requests
 from tests.support.celery_outbox.in_process import as_in_production, shop, states
 from tests.support.celery_outbox.stepped_worker import worker
 from tests.support.celery_outbox.stopped_clocks import (

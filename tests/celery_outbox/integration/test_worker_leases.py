@@ -10,7 +10,7 @@ from coordination.celery_outbox.tables import CeleryWorker
 from coordination.celery_outbox.worker import broker_reports, main_process
 from coordination.celery_outbox.worker.outage import Availability
 from coordination.celery_outbox.worker.repository import ClaimedMessages
-from coordination.connections import celery_mailboxes
+from coordination.connections.celery import mailboxes as celery_mailboxes
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from tests.support.celery_outbox.in_process import as_in_production, shop, states
 from tests.support.celery_outbox.stepped_worker import worker

@@ -10,7 +10,7 @@ from celery import Celery, signature
 from coordination.celery_outbox import payloads
 from coordination.celery_outbox.operator.arguments import masked_line, read_arguments
 from coordination.celery_outbox.outgoing import PARAMETERS_HEADER
-from coordination.connections.celery_messages import EncodedMessage
+from coordination.connections.celery.messages import EncodedMessage
 from coordination.security.parameters import Parameters
 from coordination.security.redaction import HiddenValue, revealed
 

@@ -9,9 +9,10 @@ from kombu.common import Broadcast
 from kombu.transport.native_delayed_delivery import calculate_routing_key
 from kombu.transport.virtual.exchange import TopicExchange
 
-from coordination.connections import celery_bindings, celery_routes
-from coordination.connections.celery_bindings import Binding
-from coordination.connections.celery_messages import RecordingProducer
+from coordination.connections.celery import bindings as celery_bindings
+from coordination.connections.celery import routes as celery_routes
+from coordination.connections.celery.bindings import Binding
+from coordination.connections.celery.messages import RecordingProducer
 from coordination.runtime import clock
 
 RABBITMQ, REDIS = "amqp://unused.invalid", "redis://unused.invalid"

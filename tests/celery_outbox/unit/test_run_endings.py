@@ -13,7 +13,7 @@ from coordination.celery_outbox.message_runs import OnceRecord
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.worker import killed_runs
 from coordination.celery_outbox.worker.repository import GrantedClaim
-from coordination.connections.celery_requests import PoolOutcome
+from coordination.connections.celery.requests import PoolOutcome
 
 LOST = (MessageEvent.END_KILLED, CeleryState.LOST, False)
 SUCCEEDED = (MessageEvent.END_KILLED, CeleryState.SUCCEEDED, False)

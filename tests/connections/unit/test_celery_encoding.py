@@ -4,7 +4,7 @@ from amqp import Message
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordination.connections import celery_encoding
+from coordination.connections.celery import encoding as celery_encoding
 
 FLAG_BYTES = 2
 values = st.none() | st.text(max_size=300) | st.integers(-(2**40), 2**40) | st.lists(st.none())

@@ -11,7 +11,7 @@ from coordination.celery_outbox.core.loss_rules import (
     QueueWorker,
     RecordKind,
 )
-from coordination.connections.celery_markers import BrokerMarker, MarkerState
+from coordination.connections.celery.markers import BrokerMarker, MarkerState
 from coordination.supervisor import outbox_coverage
 from coordination.supervisor.outbox_coverage import BrokerWatch, Protection
 

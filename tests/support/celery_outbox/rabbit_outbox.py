@@ -4,7 +4,7 @@ import pytest
 from celery import current_app
 from kombu import Exchange, Queue, pools
 
-from coordination.connections.celery_broker import broker_of
+from coordination.connections.celery.broker import broker_of
 from tests.support.celery_outbox.in_process import LocalApp
 from tests.support.celery_outbox.stopped_clocks import StoppedOutbox
 

@@ -25,7 +25,7 @@ from coordination.celery_outbox.sweeper import (
     sweep_states,
 )
 from coordination.celery_outbox.tables import CeleryMessage
-from coordination.connections import celery_consumers
+from coordination.connections.celery import consumers as celery_consumers
 from tests.support.celery_outbox.in_process import LocalApp
 from tests.support.deadlines import GENEROUS_S
 from tests.support.transactions import broker

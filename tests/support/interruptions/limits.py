@@ -19,7 +19,7 @@ REQUEST_LIMITS = (
     "coordination.connections.django_db.database.CALL_DEADLINE_MS",
     "coordination.connections.django_db.row_waits.ROW_WAIT_MS",
     "coordination.connections.sqlite.django_file.DJANGO_TIMEOUT_MS",
-    "coordination.connections.celery_broker.TIMEOUT_S",
+    "coordination.connections.celery.broker.TIMEOUT_S",
     "coordination.caches.client.delete_on_commit.COMMIT_WAIT_MS",
     "coordination.celery_outbox.portable_sql.DEADLINE_MS",
     "coordination.celery_outbox.sweeper.surroundings.TIMEOUT_S",

@@ -24,8 +24,8 @@ from coordination import tasks as api
 from coordination.celery_outbox.sending import publishing
 from coordination.celery_outbox.sweeper import saved_rows
 from coordination.celery_outbox.tables import CeleryMessage
-from coordination.connections import celery_addresses
-from coordination.connections.celery_broker import in_memory
+from coordination.connections.celery import addresses as celery_addresses
+from coordination.connections.celery.broker import in_memory
 from coordination.consensus.api import register
 from tests.support.setups.project import workout
 from tests.support.setups.project.shop import tasks

@@ -12,7 +12,7 @@ import time_machine
 from celery.schedules import crontab
 from django.db.models.functions import Now
 
-from coordination.connections.celery_compat import SCHEDULES_BY_WALL_CLOCK
+from coordination.connections.celery.compat import SCHEDULES_BY_WALL_CLOCK
 from coordination.locks.continuations import scheduler
 from coordination.locks.continuations.tables import Continuation
 from coordination.queues.bulk import runner

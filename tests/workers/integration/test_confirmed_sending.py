@@ -9,7 +9,7 @@ import pytest
 from celery import Celery, chain, chord, group, signature
 
 from coordination.celery_support import routing
-from coordination.connections import celery_broker
+from coordination.connections.celery import broker as celery_broker
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
 from coordination.runtime import clock, deadlines
 from coordination.runtime.threads import paused

@@ -5,7 +5,7 @@ from celery import current_app
 from django.db import transaction
 from kombu import pools
 
-from coordination.connections.celery_broker import broker_of
+from coordination.connections.celery.broker import broker_of
 from tests.support.celery_outbox.in_process import LocalApp, shop, states, sweep
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.connections.unreliable_proxy import UnreliableProxy

@@ -8,8 +8,8 @@ from django.core.management import call_command
 
 from coordination.celery_outbox import payloads
 from coordination.celery_outbox.operator import row_texts
-from coordination.connections import celery_calls
-from coordination.connections.celery_messages import EncodedMessage
+from coordination.connections.celery import calls as celery_calls
+from coordination.connections.celery.messages import EncodedMessage
 from coordination.kernel.timestamps import to_us
 from dashboard.celery_tasks.rows import task_path
 from dashboard.format.topic_names import is_topic_name

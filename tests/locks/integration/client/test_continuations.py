@@ -17,7 +17,7 @@ from pytest_django import Settings
 
 from config.servers import Servers
 from coordination import lock
-from coordination.connections import celery_broker
+from coordination.connections.celery import broker as celery_broker
 from coordination.exceptions import InvalidArgument, StoreUnavailable
 from coordination.locks import tasks
 from coordination.locks.continuations import dispatch, runner

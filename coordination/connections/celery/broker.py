@@ -17,8 +17,10 @@ from amqp.exceptions import MessageNacked, NotFound
 from kombu import Connection, Producer, compression, serialization
 
 from coordination import runtime
-from coordination.connections import celery_addresses, celery_encoding, celery_refusals
-from coordination.connections.celery_refusals import FinalRefusal
+from coordination.connections.celery import addresses as celery_addresses
+from coordination.connections.celery import encoding as celery_encoding
+from coordination.connections.celery import refusals as celery_refusals
+from coordination.connections.celery.refusals import FinalRefusal
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
 from coordination.runtime import clock, deadlines, isolated_run
 
@@ -229,7 +231,7 @@ class _Session:
             self._frame_bytes = self.connection.connection.frame_max
         elif self._kind == "redis":
             # Only now, because this imports redis-py.
-            from coordination.connections.celery_pipelines import PublishPipeline
+            from coordination.connections.celery.pipelines import PublishPipeline
 
             channel.Client = _reusing_clients(channel.Client)
             self._pipeline = PublishPipeline(channel)
@@ -423,7 +425,7 @@ class Broker:
         Raises:
             StoreUnavailable: the broker is unreachable, or accepts no messages at all.
             Unroutable: the message was refused, or no queue receives a `mandatory` one. Its
-                subclasses in `celery_refusals` say that it must not be sent again.
+                subclasses in `refusals` say that it must not be sent again.
             OutcomeUnknown: the message was sent, but no confirm arrived in time.
         """
         # Encode here, because an error of the serializer is not an outage of the broker.

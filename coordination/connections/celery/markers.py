@@ -17,8 +17,8 @@ from amqp.exceptions import MessageNacked
 from kombu import Producer
 from redis import ResponseError
 
-from coordination.connections import celery_queues
-from coordination.connections.celery_queues import declare
+from coordination.connections.celery import queues as celery_queues
+from coordination.connections.celery.queues import declare
 
 RECHECK_S: Final = 0.5
 """Two queues do not apply a policy in the same instant, so a difference must last this long."""

@@ -8,8 +8,8 @@ from weakref import WeakKeyDictionary
 from kombu import Queue
 from kombu.transport.base import to_rabbitmq_queue_arguments  # type: ignore[attr-defined]
 
-from coordination.connections import celery_bindings
-from coordination.connections.celery_bindings import Binding, Destination, RouteObstacle
+from coordination.connections.celery import bindings as celery_bindings
+from coordination.connections.celery.bindings import Binding, Destination, RouteObstacle
 
 _LIMITS: Final = ("expires", "message_ttl", "max_length", "max_length_bytes")
 """The attributes of a queue that kombu turns into arguments."""

@@ -12,11 +12,13 @@ from kombu import Connection, Exchange, Queue, binding, compression, serializati
 from kombu.exceptions import DecodeError, EncodeError, OperationalError, SerializerNotInstalled
 from kombu.utils import json
 
-from coordination.connections import celery_encoding, celery_json, celery_routes
-from coordination.connections.celery_bindings import FIRST_DELAY_EXCHANGE
-from coordination.connections.celery_broker import broker_of
-from coordination.connections.celery_deliveries import QUEUE_HEADER
-from coordination.connections.celery_encoding import SENDERS_OPTIONS
+from coordination.connections.celery import encoding as celery_encoding
+from coordination.connections.celery import json as celery_json
+from coordination.connections.celery import routes as celery_routes
+from coordination.connections.celery.bindings import FIRST_DELAY_EXCHANGE
+from coordination.connections.celery.broker import broker_of
+from coordination.connections.celery.deliveries import QUEUE_HEADER
+from coordination.connections.celery.encoding import SENDERS_OPTIONS
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
 

@@ -17,7 +17,7 @@ import celery
 from celery.canvas import _chain
 from celery.utils.collections import ConfigurationView
 
-from coordination.connections import celery_patches
+from coordination.connections.celery import patches as celery_patches
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)

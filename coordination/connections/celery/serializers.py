@@ -8,7 +8,7 @@ from typing import Any, Final
 from celery.app import trace
 from kombu import serialization
 
-from coordination.connections import celery_compat
+from coordination.connections.celery import compat as celery_compat
 
 _REGISTRY: Final[Any] = serialization.registry  # type: ignore[attr-defined]
 _PICKLE_NAMES: Final = re.compile("pickle|dill|python-serialize", re.IGNORECASE)

@@ -10,7 +10,8 @@ from celery.exceptions import TimeLimitExceeded, WorkerLostError
 from celery.worker import state
 from kombu.transport import virtual
 
-from coordination.connections import celery_compat, celery_patches
+from coordination.connections.celery import compat as celery_compat
+from coordination.connections.celery import patches as celery_patches
 
 _PROCESS_EXITS: Final = (WorkerLostError, SystemExit, KeyboardInterrupt)
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 from amqp.exceptions import MessageNacked
 from kombu import Producer
 
-from coordination.connections.celery_queues import declare, unless_forbidden
+from coordination.connections.celery.queues import declare, unless_forbidden
 from coordination.runtime import clock
 
 DRAIN_S: Final = 1.0

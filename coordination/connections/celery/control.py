@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any, Final
 from weakref import WeakSet
 
-from coordination.connections import celery_patches
+from coordination.connections.celery import patches as celery_patches
 from coordination.runtime import clock
 
 REVOKED_MAX: Final = 50_000

@@ -13,8 +13,8 @@ from typing import Any, Final, NamedTuple
 
 from kombu import serialization
 
-from coordination.connections import celery_json
-from coordination.connections.celery_messages import EncodedMessage
+from coordination.connections.celery import json as celery_json
+from coordination.connections.celery.messages import EncodedMessage
 from coordination.kernel.decompression import TooLarge, decompress
 
 SUCCESSORS_HEADER: Final = "concord_successors"

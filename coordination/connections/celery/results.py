@@ -9,8 +9,8 @@ from celery import states
 from celery.backends.base import DisabledBackend
 from django.db import connections
 
-from coordination.connections import celery_patches
-from coordination.connections.celery_broker import BoundedCall, CallThreads
+from coordination.connections.celery import patches as celery_patches
+from coordination.connections.celery.broker import BoundedCall, CallThreads
 
 _threads: Final = CallThreads()
 _HARMLESS_SERIALIZERS: Final = ("json", "msgpack", "yaml")

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from coordination.connections import celery_routes
+from coordination.connections.celery import routes as celery_routes
 
 QUEUE_HEADER: Final = "concord_queue"
 """The only queue that the caller expected a message to a named exchange to reach."""

@@ -7,7 +7,8 @@ from typing import Any, Final
 from amqp import exceptions as amqp
 from kombu.exceptions import EncodeError
 
-from coordination.connections import celery_encoding, celery_routes
+from coordination.connections.celery import encoding as celery_encoding
+from coordination.connections.celery import routes as celery_routes
 from coordination.exceptions import CoordinationError, Unroutable
 
 _NO_ROUTE: Final = 312

@@ -7,7 +7,7 @@ PIP := $(PYTHON) -m pip install --quiet --disable-pip-version-check
 UV_INSTALL := $(BIN)/uv --quiet --system-certs pip install --python $(VENV)
 DEBIAN_PACKAGES := postgresql redis-server rabbitmq-server pgbouncer \
 	libzookeeper-java default-jre-headless chromium-headless-shell fonts-wqy-microhei
-UNIT_TESTS := $(wildcard tests/*/unit) tests/architecture
+UNIT_TESTS := $(wildcard tests/*/unit tests/*/*/unit) tests/architecture
 PARALLEL := -n auto --dist loadfile --no-loadscope-reorder -m "not alone"
 IN_MATRIX = cd build/matrix/$* || exit; unset MAKEFLAGS PYTHONPATH
 # Runs the parallel tests, and then those that need a quiet machine. pytest exits with 5 if it

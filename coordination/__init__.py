@@ -11,7 +11,7 @@ from coordination import exceptions
 from coordination.kernel.exports import lazy_exports, listed_names
 
 if os.getpid() == 1:  # at once, because the kernel drops stop signals until then
-    from coordination.supervisor import container_init
+    from coordination.workers.supervisor import container_init
 
     container_init.restart_under_init()
 

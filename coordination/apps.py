@@ -116,9 +116,9 @@ def _adopt_for_outbox(app: Any) -> None:
 
 
 def _connect_celery_signals(_app: object = None) -> None:
-    from coordination.beats import celery_hooks as beat_hooks  # noqa: F401
     from coordination.celery_outbox import celery_hooks  # noqa: F401
-    from coordination.workers import celery_integration  # noqa: F401
+    from coordination.workers.beat_reports import celery_hooks as beat_hooks  # noqa: F401
+    from coordination.workers.celery import hooks as celery_integration  # noqa: F401
 
 
 def _connect_upcalls() -> None:
@@ -143,19 +143,19 @@ def _load_builtin_participants() -> None:
 
 
 def _report_attempts() -> None:
-    from coordination.workers.attempt_reports import reporter
+    from coordination.workers.heartbeats.attempt_reports import reporter
 
     reporter.request()
 
 
 def _report_expiries(histories: tuple[Any, ...]) -> None:
-    from coordination.workers.attempt_reports import reporter
+    from coordination.workers.heartbeats.attempt_reports import reporter
 
     reporter.save_expiries(histories)
 
 
 def _report_stalls(queue: str, read: Callable[[], Sequence[Any]], stop: Event) -> None:
-    from coordination.workers.stall_reports import report_while_stalled
+    from coordination.workers.heartbeats.stall_reports import report_while_stalled
 
     report_while_stalled(queue, read, stop)
 

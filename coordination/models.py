@@ -4,7 +4,6 @@ from typing import TYPE_CHECKING
 
 from coordination.alerts.tables import AlertDelivery
 from coordination.audit.tables import AuditEntry, AuditHead
-from coordination.beats.tables import CeleryBeat
 from coordination.caches.observe.records import CacheBucket, CacheRecord
 from coordination.caches.stores.tables import CacheDeadLetter, CacheRemoval, CacheWatermark
 from coordination.celery_outbox.tables import (
@@ -74,6 +73,7 @@ from coordination.transactions.stores.tables import (
     Witness,
 )
 from coordination.versions.stores.tables import OptimisticValue
+from coordination.workers.beat_reports.tables import CeleryBeat
 
 if TYPE_CHECKING:
     from coordination.fencing.model import FencedModel

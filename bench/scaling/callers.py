@@ -8,7 +8,7 @@ from bench.harness.threaded_case import ThreadedCase
 from bench.rows import row_ids
 from bench.transactions.completion import pending, wait_for_none
 from bench.transactions.concord import Concord
-from coordination.workers.heartbeat_store import get_heartbeat_store
+from coordination.workers.heartbeats.stores.backends import get_heartbeat_store
 
 CALLERS = 16
 CHUNK_S = 2.5

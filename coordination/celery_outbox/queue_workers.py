@@ -6,9 +6,9 @@ from dataclasses import asdict, dataclass, replace
 from typing import Final, Self
 
 from coordination import conf
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox.core.derived_ids import derive
 from coordination.celery_outbox.core.loss_rules import HOLD_US, LEASE_US, QueueWorker, RecordKind
-from coordination.celery_outbox.portable_sql import PortableSql
 
 _UPDATE: Final = """
 UPDATE concord_celery_worker

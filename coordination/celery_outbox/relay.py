@@ -13,7 +13,7 @@ from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 from coordination import runtime
-from coordination.celery_outbox.portable_sql import PortableSql
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.connections.statements import Row
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable

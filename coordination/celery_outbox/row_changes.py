@@ -8,11 +8,11 @@ from django.db import connections
 from django.db.models import QuerySet
 
 from coordination import conf
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import row_sql
 from coordination.celery_outbox.core import transitions
 from coordination.celery_outbox.core.reasons import SweepReason
 from coordination.celery_outbox.core.transitions import MessageEvent
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import UNREPORTED_US
 from coordination.celery_outbox.sweeper.repository import BATCH_SIZE, RESEND
 from coordination.celery_outbox.tables import CeleryMessage

@@ -15,11 +15,11 @@ from typing import Any, Final
 from celery import current_app
 
 from coordination import conf
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import payloads, stored_calls, stored_failures
 from coordination.celery_outbox.core.repeats import IS_UNDECIDED, Retained
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.outgoing import OWN_STRATEGY_HEADER
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, has_state
 from coordination.celery_outbox.stored_calls import StoredCall
 from coordination.celery_outbox.stored_failures import StoredFailure

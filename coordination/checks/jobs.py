@@ -62,7 +62,7 @@ def check_consumers(settings: Settings) -> Iterator[CheckMessage]:
 @with_settings
 def check_schedule_backends(settings: Settings) -> Iterator[CheckMessage]:
     """Check that periodic tasks use a `QueueBackend` (W071). Test settings often do not."""
-    from coordination.supervisor.project import task_queues
+    from coordination.workers.supervisor.project import task_queues
 
     if list(TASK_MODULES.decorator_errors()):
         return  # E071
@@ -80,7 +80,7 @@ def check_schedule_backends(settings: Settings) -> Iterator[CheckMessage]:
 @with_settings
 def check_skipped_modules(settings: Settings) -> Iterator[CheckMessage]:
     """Check that each module with a periodic task or a consumer gets imported (W076)."""
-    from coordination.supervisor.skipped_modules import CHECK_ID, skipped_modules
+    from coordination.workers.supervisor.skipped_modules import CHECK_ID, skipped_modules
 
     for skipped in skipped_modules():
         if skipped.is_certain:

@@ -56,7 +56,7 @@ def check_backport_imports(_: Settings) -> Iterator[CheckMessage]:
 def _modules_importing_backport() -> list[str]:
     """Read the sources: `sys.modules` lacks late imports, and has those of third parties."""
     from coordination.kernel.module_imports import imports_backport
-    from coordination.supervisor.project_sources import read_own_sources
+    from coordination.workers.supervisor.project_sources import read_own_sources
 
     return sorted(
         source.name

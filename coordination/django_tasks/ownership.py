@@ -17,7 +17,7 @@ from coordination.django_tasks.tables import TaskRow
 from coordination.queues.api import Delivery
 from coordination.queues.core.resent_ids import original_of
 from coordination.security.project_identity import HEADER, ProjectIdentity, own_identity
-from coordination.workers.neighbours import neighbours_of
+from coordination.workers.heartbeats.neighbours import neighbours_of
 
 logger = logging.getLogger(__name__)
 

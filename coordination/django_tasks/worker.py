@@ -12,9 +12,9 @@ from coordination.django_tasks.task_handler import TaskHandler
 from coordination.queues.client.consumer import prepared_consumer
 from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.runtime.shutdown import stop_on_signal
-from coordination.workers.heartbeat import send_heartbeats_until
-from coordination.workers.neighbours import announce_until
-from coordination.workers.types import ProcessKind
+from coordination.workers.heartbeats.neighbours import announce_until
+from coordination.workers.heartbeats.sender import send_heartbeats_until
+from coordination.workers.heartbeats.types import ProcessKind
 
 
 def run_worker(

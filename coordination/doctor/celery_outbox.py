@@ -6,10 +6,14 @@ from contextlib import suppress
 from typing import Any, Final
 
 from coordination import conf
+from coordination.celery_outbox.operator import outbox_coverage
+from coordination.celery_outbox.operator.outbox_coverage import (
+    CoverageFact,
+    OutboxCoverage,
+    Protection,
+)
 from coordination.connections.celery.bindings import RouteObstacle
 from coordination.doctor import Probe, ProbeFinding
-from coordination.supervisor import outbox_coverage
-from coordination.supervisor.outbox_coverage import CoverageFact, OutboxCoverage, Protection
 
 OUTBOX: Final = "celery outbox"
 QUEUE: Final = "celery queue"
@@ -62,7 +66,7 @@ def unknown_coverage() -> Probe:
 def probe_routes(app: Any) -> Probe:
     """List the routes that the outbox does not follow. The detail is empty if there is none."""
     # Only a site with the outbox pays for these.
-    from coordination.workers.celery_worker import import_tasks
+    from coordination.workers.celery.worker import import_tasks
 
     with suppress(Exception):  # a module may need what only the workers' machines have
         import_tasks()

@@ -65,7 +65,7 @@ def project_needs(roles: Mapping[str, frozenset[str]]) -> Needs:
     """Estimate the needs of one `concord run` and the web server, given each database's `roles`."""
     # System checks import this module, and must not pay for loading Celery and the consumers.
     from coordination.queues.declared_consumers import declared_consumers
-    from coordination.supervisor import connection_needs, project, visit_plans
+    from coordination.workers.supervisor import connection_needs, project, visit_plans
 
     facts = project.read_facts()
     consumers = [consumer.options for consumer in declared_consumers().values()]

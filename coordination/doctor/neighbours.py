@@ -5,7 +5,7 @@ from django.core.checks import Warning  # noqa: A004
 from coordination import registry
 from coordination.doctor import Probe
 from coordination.security.project_identity import own_identity
-from coordination.workers.neighbours import neighbours_of
+from coordination.workers.heartbeats.neighbours import neighbours_of
 
 
 def probe(alias: str) -> Probe:

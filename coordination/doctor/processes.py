@@ -6,10 +6,10 @@ from coordination import conf
 from coordination.doctor import Probe, ProbeFinding
 from coordination.exceptions import CoordinationError
 from coordination.health.types import Health
-from coordination.supervisor import project
-from coordination.supervisor.roles import Role, all_queues, has_role, on_demand_roles
-from coordination.workers.heartbeat_store import get_heartbeat_store, sends_heartbeats
-from coordination.workers.types import ProcessStatus
+from coordination.workers.heartbeats.stores.backends import get_heartbeat_store, sends_heartbeats
+from coordination.workers.heartbeats.types import ProcessStatus
+from coordination.workers.supervisor import project
+from coordination.workers.supervisor.roles import Role, all_queues, has_role, on_demand_roles
 
 ON_DEMAND: Final = "on demand"
 NAMES: Final = {

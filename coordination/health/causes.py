@@ -6,7 +6,7 @@ Their string values are stored and exported, so they must not change.
 from enum import StrEnum
 from typing import Final
 
-from coordination.supervisor.roles import Role
+from coordination.workers.supervisor.roles import Role
 
 
 class HealthStatus(StrEnum):

@@ -11,9 +11,9 @@ from coordination.health.causes import Cause
 from coordination.health.core.peer_rules import PeerWait
 from coordination.health.findings import AffectedObject, ObserverProgress, ProblemKey, RawProblem
 from coordination.locks.core.wait_graph import ContendedResource
-from coordination.supervisor.roles import Role
 from coordination.transactions.core.endings import EndingCount
-from coordination.workers.types import LastHeartbeat, ProcessReports
+from coordination.workers.heartbeats.types import LastHeartbeat, ProcessReports
+from coordination.workers.supervisor.roles import Role
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

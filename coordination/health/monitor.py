@@ -28,12 +28,12 @@ from coordination.health.reachability import ProbeHistory
 from coordination.health.server_checks import configured_checks
 from coordination.health.types import Health
 from coordination.runtime import clock
-from coordination.supervisor import project
-from coordination.supervisor.roles import CHECK_IDS, needed_roles, on_demand_roles
 from coordination.transactions.core.live_commit import LiveCommit
 from coordination.transactions.recovery.lanes import Lanes
-from coordination.workers import key_fingerprints
-from coordination.workers.heartbeat_store import sends_heartbeats
+from coordination.workers.heartbeats import key_fingerprints
+from coordination.workers.heartbeats.stores.backends import sends_heartbeats
+from coordination.workers.supervisor import project
+from coordination.workers.supervisor.roles import CHECK_IDS, needed_roles, on_demand_roles
 
 CACHE_S: Final = 1.0
 WARM_S: Final = 8.0

@@ -25,9 +25,9 @@ from coordination.health.rules.text_parts import (
 )
 from coordination.health.types import Health, Problem
 from coordination.queues.core.events import queue_key
-from coordination.supervisor import project
 from coordination.translatable import Text
-from coordination.workers.types import ProcessKind
+from coordination.workers.heartbeats.types import ProcessKind
+from coordination.workers.supervisor import project
 
 
 class ScopeKind(StrEnum):

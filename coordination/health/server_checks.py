@@ -53,10 +53,10 @@ from coordination.kernel.settings.values import (
     StoreSettings,
 )
 from coordination.runtime import clock
-from coordination.supervisor import project
-from coordination.supervisor.roles import on_demand_roles
 from coordination.transactions.participants.registry import project_participants
-from coordination.workers.heartbeat_store import sends_heartbeats
+from coordination.workers.heartbeats.stores.backends import sends_heartbeats
+from coordination.workers.supervisor import project
+from coordination.workers.supervisor.roles import on_demand_roles
 
 __all__ = ["DEADLINE_MS", "configured_checks", "database_pool"]
 

@@ -22,7 +22,7 @@ from coordination.health.types import Cause, Health, Problem, ProblemKey
 from coordination.observing.pipeline import LoopRole, ObserverLoop
 from coordination.runtime import clock
 from coordination.runtime.wakeup import Wakeup
-from coordination.workers.types import SILENT_MS
+from coordination.workers.heartbeats.types import SILENT_MS
 
 logger = logging.getLogger(__name__)
 

@@ -18,8 +18,8 @@ from coordination.health.findings import (
     RawProblem,
 )
 from coordination.health.rules.catalog import DEFINITIONS
-from coordination.supervisor.roles import Role
 from coordination.translatable import Text, join_sentences
+from coordination.workers.supervisor.roles import Role
 
 __all__ = [
     "AffectedObject",

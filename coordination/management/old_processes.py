@@ -11,9 +11,9 @@ from coordination import conf, registry
 from coordination.kernel.settings.values import REDIS
 from coordination.kernel.storage_format import FORMAT
 from coordination.runtime import clock
-from coordination.workers.neighbours import nodes_with_heartbeats
-from coordination.workers.stores.redis import RedisHeartbeatStore
-from coordination.workers.types import SILENT_MS, ProcessStatus
+from coordination.workers.heartbeats.neighbours import nodes_with_heartbeats
+from coordination.workers.heartbeats.stores.redis import RedisHeartbeatStore
+from coordination.workers.heartbeats.types import SILENT_MS, ProcessStatus
 
 POLL_S: Final = 0.25
 

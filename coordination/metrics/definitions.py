@@ -30,7 +30,7 @@ from coordination.observing.metric_totals import EVENTS_PREFIX
 from coordination.observing.verdict_state import VerdictState
 from coordination.transactions.observe.rollups import WINDOWS_MS
 from coordination.transactions.observe.writer import TOTALS
-from coordination.workers.types import ProcessStatus
+from coordination.workers.heartbeats.types import ProcessStatus
 
 
 def families(snapshot: MetricsSnapshot) -> Iterator[Metric]:

@@ -22,8 +22,8 @@ from coordination.observing import metric_totals
 from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.verdict_state import VerdictState
 from coordination.transactions.diagnostics.stuck_transactions import IS_STUCK
-from coordination.workers.heartbeat_store import get_heartbeat_store
-from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessStatus
+from coordination.workers.heartbeats.stores.backends import get_heartbeat_store
+from coordination.workers.heartbeats.types import LastHeartbeat, ProcessKind, ProcessStatus
 
 DEADLINE_MS: Final = 5_000
 QUEUES_MAX: Final = 1_000

@@ -17,7 +17,7 @@ from coordination.locks.observe.records import LockGrant, LockRecord, LockRefusa
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.observe.records import QueueBucket, QueueRecord
 from coordination.translatable import Text
-from coordination.workers.types import ProcessStatus
+from coordination.workers.heartbeats.types import ProcessStatus
 
 from ..counters import queries as counter_queries
 from ..database import aggregate_each, count_of, query_timeout

@@ -26,7 +26,7 @@ from coordination.queues.observe.records import QueueRecord
 from coordination.runtime.retry import RetryBackoff
 from coordination.transactions.core import prepared_names
 from coordination.transactions.observe.records import TransactionRecord
-from coordination.workers.heartbeat_store import get_heartbeat_store
+from coordination.workers.heartbeats.stores.backends import get_heartbeat_store
 
 from ..caches.ring_queries import find_rings
 from ..celery_tasks.details import find_celery_task

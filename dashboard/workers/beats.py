@@ -10,8 +10,8 @@ from django.views.decorators.http import require_safe
 
 from coordination.admin_base.operator_actions import ActionAttempt, ActionMessage, operator_action
 from coordination.audit.actions import Action
-from coordination.beats.operations import dismiss_beat
-from coordination.beats.repository import read_beats
+from coordination.workers.beat_reports.operations import dismiss_beat
+from coordination.workers.beat_reports.repository import read_beats
 
 from ..format.timestamps import now_ms
 from ..package import reverse_page

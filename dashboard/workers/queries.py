@@ -20,10 +20,10 @@ from coordination.health.api import read_health, uses_celery_outbox
 from coordination.health.causes import ROLE_CAUSES, Cause
 from coordination.health.types import Health
 from coordination.runtime.retry import RetryBackoff
-from coordination.supervisor.roles import QUEUE_SUFFIXES, queues_of
 from coordination.translatable import Text
-from coordination.workers.heartbeat_store import get_heartbeat_store
-from coordination.workers.types import ProcessStatus
+from coordination.workers.heartbeats.stores.backends import get_heartbeat_store
+from coordination.workers.heartbeats.types import ProcessStatus
+from coordination.workers.supervisor.roles import QUEUE_SUFFIXES, queues_of
 
 from ..celery_tasks.backlogs import CeleryBacklogs, read_waiting
 from ..database import QueryTimeoutError, records_alias

@@ -15,7 +15,7 @@ from django.utils.translation import ngettext_lazy
 from coordination.celery_outbox.core.backlogs import QueueBacklog
 from coordination.health import thresholds
 from coordination.translatable import Text
-from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessStatus
+from coordination.workers.heartbeats.types import LastHeartbeat, ProcessKind, ProcessStatus
 
 from ..format.humanize import number
 

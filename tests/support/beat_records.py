@@ -6,8 +6,8 @@ from celery import Celery
 from celery.beat import Scheduler
 from django.db.models import F
 
-from coordination.beats.reporter import BeatReporter
-from coordination.beats.tables import CeleryBeat
+from coordination.workers.beat_reports.reporter import BeatReporter
+from coordination.workers.beat_reports.tables import CeleryBeat
 
 
 def _ship(order):

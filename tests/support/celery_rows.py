@@ -6,12 +6,12 @@ import pytest
 from django.db.models import F
 
 from coordination import conf
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import payloads, queue_workers, row_sql, stored_failures
 from coordination.celery_outbox.core.loss_rules import LEASE_US
 from coordination.celery_outbox.core.states import UNFINISHED, CeleryState
 from coordination.celery_outbox.operator.databases import now_us
 from coordination.celery_outbox.outgoing import PARAMETERS_HEADER
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.celery.messages import EncodedMessage

@@ -10,7 +10,7 @@ from coordination.health.api import reset_health
 from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.event_log import EventLog
 from coordination.observing.tables import Cursor
-from coordination.workers.types import ProcessKind
+from coordination.workers.heartbeats.types import ProcessKind
 from tests.support.dashboard.workers import forget_workers, tell
 
 HOUR_S = 3600

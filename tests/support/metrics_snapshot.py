@@ -10,7 +10,7 @@ from coordination.metrics.queries import (
     VerdictMetrics,
 )
 from coordination.observing.verdict_state import VerdictState
-from coordination.workers.types import ProcessKind, ProcessStatus
+from coordination.workers.heartbeats.types import ProcessKind, ProcessStatus
 
 PROBLEMS = tuple(
     Problem(cause=cause, subject=subject, status=HealthStatus.DEGRADED)

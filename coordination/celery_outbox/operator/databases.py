@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from django.db import connections, router
 
 from coordination import conf
-from coordination.celery_outbox import portable_sql
-from coordination.celery_outbox.portable_sql import PortableSql
+from coordination.base import portable_sql
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import TABLE
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.database_errors import DATABASE_ERRORS

@@ -7,7 +7,7 @@ from coordination import conf
 from coordination.celery_outbox import queue_workers
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.observing.polling_loop import PollIntervals, run_loop
-from coordination.workers.heartbeat_store import sends_heartbeats
+from coordination.workers.heartbeats.stores.backends import sends_heartbeats
 
 QUEUE: Final = "concord.sweeper"
 """Sweepers are recorded as the worker of this queue, which has no messages."""

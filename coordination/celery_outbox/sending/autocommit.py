@@ -10,7 +10,8 @@ from typing import NamedTuple
 from django.db import connections
 
 from coordination import conf
-from coordination.celery_outbox import portable_sql, relay
+from coordination.base import portable_sql
+from coordination.celery_outbox import relay
 from coordination.celery_outbox.core.second_copies import SecondCopy
 from coordination.celery_outbox.message_runs import current_run
 from coordination.celery_outbox.outgoing import OutgoingTask

@@ -6,7 +6,8 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from coordination import conf, runtime
-from coordination.celery_outbox import portable_sql, relay, row_sql
+from coordination.base import portable_sql
+from coordination.celery_outbox import relay, row_sql
 from coordination.celery_outbox.core.second_copies import QueueConsumers
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.connections.database_errors import DATABASE_ERRORS

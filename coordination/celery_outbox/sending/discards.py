@@ -7,10 +7,10 @@ from typing import Any, Final, NamedTuple
 from celery import current_app
 from django.db import connections, transaction
 
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import payloads
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.outgoing import LOCK_KEY_HEADER, OWN_STRATEGY_HEADER
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, allows
 from coordination.celery_outbox.sending import cancellations
 from coordination.celery_outbox.sending.cancellations import CancelledMessage, CancelReason

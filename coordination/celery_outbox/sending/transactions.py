@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from coordination.celery_outbox import portable_sql
+from coordination.base import portable_sql
 from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.row_sql import TABLE
 from coordination.celery_outbox.sending import uncommitted

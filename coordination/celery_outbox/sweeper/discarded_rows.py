@@ -11,11 +11,11 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from coordination import conf
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import payloads, row_sql
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.outgoing import OWN_STRATEGY_HEADER, OutgoingTask
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, UNREPORTED_US, has_state
 from coordination.celery_outbox.sending.publishing import BATCH_BYTES
 from coordination.celery_outbox.sending.repository import SavedMessages

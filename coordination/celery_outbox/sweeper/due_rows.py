@@ -4,9 +4,9 @@ import logging
 from dataclasses import replace
 from typing import Final
 
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import secret_removal
 from coordination.celery_outbox.core.states import CeleryState
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.sweeper import (
     discarded_rows,
     saved_rows,

@@ -8,8 +8,8 @@ import math
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox.core.states import ENDED, UNFINISHED, CeleryState
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import TABLE, UNREPORTED_US, has_state
 from coordination.connections.postgresql.index_hint import BY_INDEX
 from coordination.runtime import clock

@@ -5,7 +5,9 @@ from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Any, Final
 
-from coordination.celery_outbox import portable_sql, row_sql
+from coordination.base import portable_sql
+from coordination.base.portable_sql import PortableSql
+from coordination.celery_outbox import row_sql
 from coordination.celery_outbox.core.loss_rules import HOLD_US
 from coordination.celery_outbox.core.reasons import SweepReason
 from coordination.celery_outbox.core.states import (
@@ -17,7 +19,6 @@ from coordination.celery_outbox.core.states import (
 )
 from coordination.celery_outbox.core.transitions import TRANSITIONS, MessageEvent
 from coordination.celery_outbox.core.vanishing import GoneMessage
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, TABLE, has_state
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.replicas import is_replica

@@ -25,8 +25,8 @@ from coordination.connections.celery.broker import TIMEOUT_S, broker_of
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.introspection import writable_aliases
 from coordination.exceptions import CoordinationError
-from coordination.workers.heartbeat_store import get_heartbeat_store
-from coordination.workers.types import ProcessKind
+from coordination.workers.heartbeats.stores.backends import get_heartbeat_store
+from coordination.workers.heartbeats.types import ProcessKind
 
 logger = logging.getLogger(__name__)
 

@@ -10,10 +10,10 @@ from itertools import islice
 from typing import Any, Final
 
 from coordination import conf
+from coordination.base.portable_sql import UnpooledSql
 from coordination.celery_outbox import purges, queue_workers
 from coordination.celery_outbox.core.loss_rules import HOLD_US, HOSTNAME_MAX, LEASE_US
 from coordination.celery_outbox.core.row_header import RowHeader
-from coordination.celery_outbox.portable_sql import UnpooledSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.worker import requests
 from coordination.celery_outbox.worker.busy_time import BusyTime

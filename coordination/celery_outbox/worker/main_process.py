@@ -8,9 +8,9 @@ from celery import signals
 from celery.exceptions import NotRegistered
 
 from coordination import conf, runtime
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox.core.states import CeleryState, LossReason
 from coordination.celery_outbox.core.transitions import MessageEvent
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.relay import Relay, RelayedOperation, RelayedStatement
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.worker import kept_requests, requests

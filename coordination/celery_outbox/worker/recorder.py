@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from django.db import connections
 
 from coordination import runtime
-from coordination.celery_outbox import portable_sql
+from coordination.base import portable_sql
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.worker.outage import Availability, RecorderOutage

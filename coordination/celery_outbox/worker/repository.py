@@ -11,6 +11,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from coordination import conf
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import row_sql, secret_removal
 from coordination.celery_outbox.core import transitions
 from coordination.celery_outbox.core.reasons import SweepReason
@@ -18,7 +19,6 @@ from coordination.celery_outbox.core.repeats import IS_UNDECIDED
 from coordination.celery_outbox.core.states import CeleryState, LossReason
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.message_runs import OnceRecord
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import (
     INDEXED_TABLE,
     LEASE_END,

@@ -17,7 +17,7 @@ from coordination.health.rules.text_parts import is_task_queue, queue_name, stor
 from coordination.kernel.settings.values import RABBITMQ
 from coordination.queues.stores.backends import queue_store
 from coordination.runtime import clock, upcalls
-from coordination.workers.attempt_reports import read_histories
+from coordination.workers.heartbeats.attempt_reports import read_histories
 
 
 class _MessageCounts(NamedTuple):

@@ -3,12 +3,12 @@
 from typing import Final
 
 from coordination import conf
-from coordination.beats.repository import read_beats
 from coordination.health.causes import Cause
 from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import Inspection
 from coordination.health.rules.beat_problems import failing_beats, stopped_beats
 from coordination.runtime import clock
+from coordination.workers.beat_reports.repository import read_beats
 
 WITHOUT_BEATS_S: Final = 60.0
 """How often a site without beats is inspected. A first beat cannot count as stopped sooner."""

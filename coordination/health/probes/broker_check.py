@@ -15,7 +15,7 @@ from coordination.health.probes.inspections import DEADLINE_MS, Inspection
 from coordination.health.probes.store_pings import PROBE_KEY, address_of, only_write_rejections
 from coordination.kernel.urls import MALFORMED
 from coordination.runtime import clock
-from coordination.supervisor.roles import Role, queues_of
+from coordination.workers.supervisor.roles import Role, queues_of
 
 
 class BrokerConnection:

@@ -20,7 +20,7 @@ from coordination.health.probes.inspections import Inspection
 from coordination.health.reachability import error_summary
 from coordination.health.rules import celery_problems
 from coordination.runtime import clock
-from coordination.supervisor.roles import CHECK_IDS, Role
+from coordination.workers.supervisor.roles import CHECK_IDS, Role
 
 _AWAITING: Final = {
     CeleryState.LOST: Cause.CELERY_TASKS_LOST,

@@ -24,8 +24,8 @@ from coordination.kernel.settings.values import (
     Settings,
     StoreSettings,
 )
-from coordination.workers.heartbeat_store import get_heartbeat_store
-from coordination.workers.types import ProcessReports
+from coordination.workers.heartbeats.stores.backends import get_heartbeat_store
+from coordination.workers.heartbeats.types import ProcessReports
 
 _ALERT_TABLES: Final = {"concord_incident", "concord_alert_delivery"}
 _HEARTBEAT_OBJECTS: Final = {"concord_heartbeat", "concord_heartbeat_save"}

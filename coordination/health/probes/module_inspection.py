@@ -7,7 +7,7 @@ from coordination.health.causes import Cause
 from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import Inspection
 from coordination.health.rules.module_problems import problems_of
-from coordination.supervisor.skipped_modules import skipped_modules
+from coordination.workers.supervisor.skipped_modules import skipped_modules
 
 
 class ModuleInspection(Inspection):

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from coordination import conf
-from coordination.celery_outbox import portable_sql
+from coordination.base import portable_sql
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
 from coordination.connections.django_db.introspection import writable_aliases
 from coordination.health.causes import Cause

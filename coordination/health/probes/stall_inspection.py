@@ -7,7 +7,7 @@ from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import Inspection
 from coordination.health.rules.stall_problems import stalled_queues
 from coordination.runtime import clock
-from coordination.workers import report_files
+from coordination.workers.heartbeats import report_files
 
 
 class StallInspection(Inspection):

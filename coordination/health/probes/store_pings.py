@@ -17,7 +17,7 @@ from coordination.kernel.settings.values import (
     ZOOKEEPER,
 )
 from coordination.kernel.urls import redact, split_url
-from coordination.workers.heartbeat_store import get_heartbeat_store
+from coordination.workers.heartbeats.stores.backends import get_heartbeat_store
 
 if TYPE_CHECKING:
     from coordination.connections.rabbitmq.store import RabbitMQConnection, Steps

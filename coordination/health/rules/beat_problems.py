@@ -6,13 +6,13 @@ from typing import Final
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
-from coordination.beats.core.records import BeatRecord, BeatState
 from coordination.health import thresholds
 from coordination.health.causes import Cause, HealthStatus
 from coordination.health.findings import PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import concord_command, name_list, with_detail
 from coordination.translatable import Text
+from coordination.workers.beat_reports.core.records import BeatRecord, BeatState
 
 
 def stopped_beats(beats: Iterable[BeatRecord], *, using: str, now_ms: int) -> Iterator[RawProblem]:

@@ -17,7 +17,7 @@ from coordination.health.rules.definitions import (
 )
 from coordination.health.sql import sql_ago
 from coordination.observing.stored_format import READABLE_FORMAT, STANDBY_CURSOR, STORED_FORMAT
-from coordination.workers.types import SILENT_MS
+from coordination.workers.heartbeats.types import SILENT_MS
 
 SQL: Final = f"""
 SELECT EXISTS (SELECT FROM concord_cursor

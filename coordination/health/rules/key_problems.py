@@ -12,7 +12,7 @@ from coordination.health.facts import HealthFacts
 from coordination.health.findings import PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import concord_command
-from coordination.workers.types import ProcessKind
+from coordination.workers.heartbeats.types import ProcessKind
 
 
 def missing_key(purpose: str, key_id: str, **where: Sequence[str]) -> RawProblem:

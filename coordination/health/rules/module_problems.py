@@ -11,8 +11,8 @@ from coordination.health.facts import HealthFacts
 from coordination.health.findings import ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import with_error
-from coordination.supervisor.skipped_modules import CHECK_ID
-from coordination.workers.types import SkippedModule
+from coordination.workers.heartbeats.types import SkippedModule
+from coordination.workers.supervisor.skipped_modules import CHECK_ID
 
 
 def _find(facts: HealthFacts) -> Iterator[RawProblem]:

@@ -22,9 +22,9 @@ from coordination.health.findings import AffectedObject, PageLink, ProblemDescri
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import concord_command, queue_label, queue_name
 from coordination.health.rules.transaction_problems import UNFINISHED_LINK
-from coordination.supervisor.roles import CHECK_IDS, Role, has_role
 from coordination.translatable import Text, join_sentences
-from coordination.workers.types import SILENT_MS, LastHeartbeat, ProcessStatus
+from coordination.workers.heartbeats.types import SILENT_MS, LastHeartbeat, ProcessStatus
+from coordination.workers.supervisor.roles import CHECK_IDS, Role, has_role
 
 _WORKERS_LINK: Final = PageLink(_("View workers"), "workers")
 

@@ -30,9 +30,9 @@ from coordination.management.output import reserve_stdout
 from coordination.management.pending_migrations import wait_for_migrations
 from coordination.management.subcommands import load_subcommand, subcommand_names
 from coordination.runtime.children import exit_handlers
-from coordination.supervisor import reloading
-from coordination.supervisor.roles import STANDBY_HOSTS
-from coordination.workers.standby_board import StandbyBoard
+from coordination.workers.celery.standby_board import StandbyBoard
+from coordination.workers.supervisor import reloading
+from coordination.workers.supervisor.roles import STANDBY_HOSTS
 
 _TASK_RUNNERS = ("consume", "run-tasks", "worker")
 """The subcommands in which Django's connections are those of the site's own code."""
@@ -63,7 +63,8 @@ def _worker_standby(subcommand: str) -> AbstractContextManager[None]:
         return nullcontext()
     from celery import current_app
 
-    from coordination.workers import celery_worker, standby
+    from coordination.workers.celery import standby
+    from coordination.workers.celery import worker as celery_worker
 
     celery_worker.find_projects_app()
     return standby.WorkerStandby(current_app, board).in_background()

@@ -15,9 +15,9 @@ from coordination.queues.api import Queue, queue
 from coordination.queues.client.consumer_options import ConsumerOptions, Pool
 from coordination.queues.declared_consumers import declared_consumers
 from coordination.runtime.shutdown import background_thread, stop_on_signal
-from coordination.supervisor.reloading import add_reload_argument
-from coordination.workers.heartbeat import send_heartbeats_until
-from coordination.workers.types import ProcessKind
+from coordination.workers.heartbeats.sender import send_heartbeats_until
+from coordination.workers.heartbeats.types import ProcessKind
+from coordination.workers.supervisor.reloading import add_reload_argument
 
 
 def add_arguments(parser: ArgumentParser) -> None:

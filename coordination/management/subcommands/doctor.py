@@ -18,7 +18,7 @@ from coordination.doctor.runner import probe_all
 from coordination.health.api import read_health, reset_health
 from coordination.health.types import Health
 from coordination.management.output import add_json_argument, write_report
-from coordination.supervisor import skipped_modules
+from coordination.workers.supervisor import skipped_modules
 
 DEADLINE_MS = 8_000
 LEVELS = {"ERROR": ERROR, "WARNING": WARNING}

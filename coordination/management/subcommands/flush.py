@@ -24,8 +24,8 @@ from coordination.management.output import add_json_argument, write_report
 from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.runtime.attempt_context import run_worker_job
 from coordination.runtime.shutdown import stop_on_signal
-from coordination.workers.heartbeat import send_heartbeats_until
-from coordination.workers.types import ProcessKind
+from coordination.workers.heartbeats.sender import send_heartbeats_until
+from coordination.workers.heartbeats.types import ProcessKind
 
 PACE = PollIntervals(busy_s=0.02, idle_s=0.05)
 """The pauses between two flushes, while the cache is busy and while it is idle.

@@ -38,12 +38,12 @@ from coordination.observing.storage.compaction import HistoryCompactor
 from coordination.observing.work_share import WorkShare
 from coordination.queues.observe import pipeline as queues
 from coordination.runtime.shutdown import stop_on_signal
-from coordination.supervisor import visit_plans
 from coordination.transactions.deciding import importing
 from coordination.transactions.observe import pipeline as transactions
-from coordination.workers.heartbeat import send_heartbeats_until
-from coordination.workers.neighbours import announce_until
-from coordination.workers.types import ProcessKind
+from coordination.workers.heartbeats.neighbours import announce_until
+from coordination.workers.heartbeats.sender import send_heartbeats_until
+from coordination.workers.heartbeats.types import ProcessKind
+from coordination.workers.supervisor import visit_plans
 
 logger = logging.getLogger(__name__)
 

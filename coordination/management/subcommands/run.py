@@ -22,17 +22,17 @@ from coordination.management.subcommands.consume import parse_concurrency, parse
 from coordination.management.subcommands.worker import TASK_MODULE, parse_names
 from coordination.routers import migrate_advice
 from coordination.runtime.shutdown import POLL_S, stop_on_signal
-from coordination.supervisor import forking, project, roles
-from coordination.supervisor.container_init import own_launcher
-from coordination.supervisor.on_demand import OnDemandWorkers
-from coordination.supervisor.output import LogRelay
-from coordination.supervisor.process_title import set_title
-from coordination.supervisor.reloading import add_reload_argument
-from coordination.supervisor.roles import Role, RunPlan
-from coordination.supervisor.skipped_modules import skipped_modules
-from coordination.supervisor.supervision import ProcessSupervisor, SupervisedProcess
-from coordination.workers import celery_worker
-from coordination.workers.heartbeat import host
+from coordination.workers.celery import worker as celery_worker
+from coordination.workers.heartbeats.sender import host
+from coordination.workers.supervisor import forking, project, roles
+from coordination.workers.supervisor.container_init import own_launcher
+from coordination.workers.supervisor.on_demand import OnDemandWorkers
+from coordination.workers.supervisor.output import LogRelay
+from coordination.workers.supervisor.process_title import set_title
+from coordination.workers.supervisor.reloading import add_reload_argument
+from coordination.workers.supervisor.roles import Role, RunPlan
+from coordination.workers.supervisor.skipped_modules import skipped_modules
+from coordination.workers.supervisor.supervision import ProcessSupervisor, SupervisedProcess
 
 DRAIN_S = 25.0
 """The default time that child processes get to finish their work at shutdown.

@@ -32,12 +32,13 @@ from coordination.queues.bulk import runner
 from coordination.queues.inbox import pruning as inbox_pruning
 from coordination.queues.outbox import relay
 from coordination.runtime import clock, deadlines, shutdown
-from coordination.supervisor import visit_plans
-from coordination.supervisor.project import task_queues
-from coordination.supervisor.skipped_modules import skipped_modules
 from coordination.transactions.recovery import orphans, retention_loop, sweeper
-from coordination.workers import heartbeat, local_workers
-from coordination.workers.types import ProcessKind
+from coordination.workers.celery import local_workers
+from coordination.workers.heartbeats import sender as heartbeat
+from coordination.workers.heartbeats.types import ProcessKind
+from coordination.workers.supervisor import visit_plans
+from coordination.workers.supervisor.project import task_queues
+from coordination.workers.supervisor.skipped_modules import skipped_modules
 
 if TYPE_CHECKING:
     from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
@@ -177,7 +178,7 @@ def _make_loops(
     if (plan := visits.current()).servers:
         loops["other databases"] = lambda stop: DatabaseVisitor(plan, jobs, stop).run()
     if conf.current().celery_outbox:
-        from coordination.supervisor import outbox_coverage  # which imports Celery
+        from coordination.celery_outbox.operator import outbox_coverage  # which imports Celery
 
         loops["Celery's broker"] = celery_outbox.watch_broker
         loops["Celery's coverage"] = outbox_coverage.report_start

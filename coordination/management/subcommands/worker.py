@@ -9,8 +9,8 @@ from django.core.management.base import CommandError
 
 from coordination.celery_support import application
 from coordination.management.subcommands.consume import parse_concurrency
-from coordination.workers import celery_worker
-from coordination.workers.heartbeat import host
+from coordination.workers.celery import worker as celery_worker
+from coordination.workers.heartbeats.sender import host
 
 TASK_MODULE = "coordination.tasks"
 LOG_LEVELS = ("ERROR", "WARNING", "INFO", "DEBUG")

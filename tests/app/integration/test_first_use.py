@@ -230,7 +230,7 @@ def test_transaction_loads_redis_before_its_deadline_starts(run):
 
 def test_worker_loads_the_configured_stores_before_its_first_task(run):
     program = """
-from coordination.workers import celery_worker
+from coordination.workers.celery import worker as celery_worker
 celery_worker._import_stores()
 """
     modules = run(program, redis=True)

@@ -7,7 +7,7 @@ import pytest
 from django.db import transaction
 from kombu import Exchange, Queue
 
-from coordination.celery_outbox.portable_sql import PortableSql
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox.sending import publishing, sent_marks
 from coordination.celery_outbox.sweeper import job, saved_rows
 from coordination.connections.celery import addresses as celery_addresses

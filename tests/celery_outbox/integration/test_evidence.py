@@ -7,9 +7,9 @@ from django.db import connection
 from kombu import Connection
 
 from coordination import conf
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import address_reports, purges, queue_workers, row_changes
 from coordination.celery_outbox.operator.explanations import explain
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.signals import task_cancelled
 from coordination.celery_outbox.sweeper import due_times, job, repository, surroundings
 from coordination.celery_outbox.tables import CeleryBroker, CeleryPurge

@@ -2,11 +2,11 @@
 
 import pytest
 
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import row_changes
 from coordination.celery_outbox.operator.arguments import masked_line
 from coordination.celery_outbox.operator.failures import error_line_of
 from coordination.celery_outbox.operator.samples import ended_since
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.sweeper import job, surroundings
 from tests.support.celery_outbox.in_process import as_in_production, shop
 from tests.support.celery_outbox.stepped_worker import worker

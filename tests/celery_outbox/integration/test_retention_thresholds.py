@@ -5,13 +5,18 @@ from dataclasses import replace
 import pytest
 
 from coordination import conf
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import queue_workers, row_changes, row_sql
 from coordination.celery_outbox.core.states import CeleryState
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.sweeper import repository, surroundings
 from coordination.celery_outbox.tables import CeleryWorker
-from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessReports, ProcessStatus
+from coordination.workers.heartbeats.types import (
+    LastHeartbeat,
+    ProcessKind,
+    ProcessReports,
+    ProcessStatus,
+)
 from tests.support.celery_outbox.in_process import shop
 from tests.support.celery_outbox.stopped_clocks import (
     DAY_US,

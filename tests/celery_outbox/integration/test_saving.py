@@ -7,7 +7,7 @@ import pytest
 from django.db import DatabaseError, connection, transaction
 from psycopg import sql
 
-from coordination.celery_outbox.portable_sql import PortableSql
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox.sending import row_buffer
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.celery import addresses as celery_addresses

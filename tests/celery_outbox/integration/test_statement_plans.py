@@ -7,13 +7,13 @@ import pytest
 from django.db import connection
 
 from coordination import conf
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import secret_removal
 from coordination.celery_outbox.core.loss_rules import QueueWorker
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.core.vanishing import BrokerEvidence
 from coordination.celery_outbox.message_runs import OnceRecord
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, TABLE
 from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.sending import consumers

@@ -9,9 +9,9 @@ from django.db import transaction
 from django.db.models.functions import Now
 
 from coordination import conf, once
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import relay
 from coordination.celery_outbox.message_runs import RunPostponed, current_run
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.celery_outbox.worker.repository import ClaimedMessages
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable

@@ -13,7 +13,7 @@ from coordination.connections.django_db import database
 from coordination.connections.shared_connections import close_idle, shared_connections
 from coordination.exceptions import StoreUnavailable
 from coordination.transactions.stores.backends import store
-from coordination.workers import local_workers
+from coordination.workers.celery import local_workers
 from tests.support.connections.unconfigured_postgresql import unconfigured
 from tests.support.databases import WITH_LEDGERS
 from tests.support.threads import at_once

@@ -23,7 +23,7 @@ from coordination.models import LossReport, Violation
 from coordination.observing.feed import stream_key
 from coordination.security.redis_scan import scan_keys
 from coordination.testing.isolation import isolated_servers
-from coordination.workers.neighbours import announce, neighbours_of
+from coordination.workers.heartbeats.neighbours import announce, neighbours_of
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S

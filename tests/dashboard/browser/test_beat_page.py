@@ -2,8 +2,8 @@
 
 from playwright.sync_api import expect
 
-from coordination.beats.repository import read_beats
 from coordination.health.api import reset_health
+from coordination.workers.beat_reports.repository import read_beats
 from tests.support.beat_records import SteppedBeat, age_records
 from tests.support.celery_rows import store_messages
 from tests.support.dashboard.browser.looks import take

@@ -3,7 +3,7 @@
 import pytest
 
 from coordination.health.api import reset_health
-from coordination.workers.types import ProcessKind, ProcessStatus
+from coordination.workers.heartbeats.types import ProcessKind, ProcessStatus
 from dashboard.caches import unwritten_rows
 from tests.support.beat_records import SteppedBeat, age_records
 from tests.support.caches.audit import audit

@@ -1,6 +1,6 @@
 """The states and the summary that the workers page derives from heartbeats."""
 
-from coordination.workers.types import (
+from coordination.workers.heartbeats.types import (
     SILENT_MS,
     LastHeartbeat,
     ProcessKind,

@@ -20,7 +20,8 @@ from coordination.queues.app_modules import TASK_MODULES
 from coordination.queues.client import activity as activity_module
 from coordination.queues.client.activity import activity
 from coordination.queues.core import stall_rules
-from coordination.workers import attempt_reports, heartbeat
+from coordination.workers.heartbeats import attempt_reports
+from coordination.workers.heartbeats import sender as heartbeat
 from dashboard.workers.queries import read_workers
 from tests.support.dashboard.workers import forget_workers, known
 from tests.support.databases import ALIASES

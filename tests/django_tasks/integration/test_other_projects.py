@@ -20,7 +20,7 @@ from coordination.doctor import neighbours
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.runtime.retry import RetryPace
 from coordination.security.project_identity import HEADER, ProjectIdentity
-from coordination.workers.neighbours import announce
+from coordination.workers.heartbeats.neighbours import announce
 from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S

@@ -10,7 +10,7 @@ from coordination.django_tasks.framework import task_backends
 from coordination.django_tasks.policy import policy_of
 from coordination.queues.client.consumer_options import ConsumerOptions, Pool
 from coordination.queues.core.child_limits import ChildLimits
-from coordination.supervisor.project import atomic_databases
+from coordination.workers.supervisor.project import atomic_databases
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import policy_tasks, task_bodies
 

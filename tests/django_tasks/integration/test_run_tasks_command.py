@@ -11,8 +11,8 @@ from django.core.management import CommandError, call_command
 from pytest_django import Settings
 
 from coordination.django_tasks.framework import BaseTaskBackend
-from coordination.workers.heartbeat_store import get_heartbeat_store
-from coordination.workers.types import LastHeartbeat, ProcessKind
+from coordination.workers.heartbeats.stores.backends import get_heartbeat_store
+from coordination.workers.heartbeats.types import LastHeartbeat, ProcessKind
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.cut_off_tasks import exporting, lines

@@ -9,8 +9,8 @@ from celery import Celery
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
 
+from coordination.celery_outbox.operator import outbox_coverage
 from coordination.doctor import celery_outbox, report
-from coordination.supervisor import outbox_coverage
 from tests.support.celery_outbox.site import celery_site
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.rabbitmq_node import Node

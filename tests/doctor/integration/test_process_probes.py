@@ -8,7 +8,7 @@ import pytest
 from django.db.models.functions import Now
 
 from coordination.management.subcommands import doctor
-from coordination.workers.types import ProcessKind
+from coordination.workers.heartbeats.types import ProcessKind
 from tests.support.dashboard import queues
 from tests.support.dashboard.workers import forget_workers, tell
 from tests.support.databases import ALIASES

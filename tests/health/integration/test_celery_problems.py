@@ -9,7 +9,7 @@ from coordination.doctor import database, health_messages
 from coordination.health.api import read_health, reset_health, uses_celery_outbox
 from coordination.health.probes import celery_inspection
 from coordination.health.types import Cause, HealthStatus
-from coordination.supervisor.roles import ProjectFacts, Role, needed_roles
+from coordination.workers.supervisor.roles import ProjectFacts, Role, needed_roles
 from tests.support.celery_rows import SECOND_US, celery_outbox, see_worker, store_messages
 from tests.support.databases import ALIASES
 from tests.support.health import all_processes_running

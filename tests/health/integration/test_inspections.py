@@ -24,8 +24,8 @@ from coordination.queues.outbox.tables import OutboxMessage
 from coordination.transactions.block import declarations
 from coordination.transactions.deciding import importing
 from coordination.transactions.stores.tables import Branch, Transaction
-from coordination.workers.heartbeat import ProcessHeartbeat
-from coordination.workers.types import ProcessKind, ProcessStatus
+from coordination.workers.heartbeats.sender import ProcessHeartbeat
+from coordination.workers.heartbeats.types import ProcessKind, ProcessStatus
 from tests.support.connections.own_redis import own_redis
 from tests.support.dashboard.workers import known
 from tests.support.databases import WITH_LEDGERS

@@ -18,10 +18,10 @@ from django.db import connection
 from django.db.models.functions import Now
 from coordination.health.api import read_health, reset_health
 from coordination.queues.outbox.tables import OutboxMessage
-from coordination.workers import report_files
+from coordination.workers.heartbeats import report_files
 from coordination.queues.core.stall_rules import QueueStall
 from coordination.queues.core.attempt_history import AttemptHistory
-from coordination.workers.attempt_reports import read_histories
+from coordination.workers.heartbeats.attempt_reports import read_histories
 
 def report():
     print(json.dumps([str(each.title) for each in read_health(fresh=True).problems]))

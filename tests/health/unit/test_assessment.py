@@ -22,9 +22,9 @@ from coordination.health.facts import (
 from coordination.health.reachability import ProbeHistory
 from coordination.health.rules.catalog import RULE_SETS
 from coordination.health.types import AffectedObject, Cause, HealthStatus, ObserverProgress, Problem
-from coordination.supervisor.roles import Role
 from coordination.transactions.core.endings import Ending, EndingCount
-from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessStatus
+from coordination.workers.heartbeats.types import LastHeartbeat, ProcessKind, ProcessStatus
+from coordination.workers.supervisor.roles import Role
 
 NOW = 1_800_000_000_000
 NEEDS = ProjectNeeds(

@@ -25,9 +25,9 @@ from coordination.health.rules.schedule_problems import RunFacts, ScheduleFacts
 from coordination.health.types import AffectedObject, Cause, ObserverProgress
 from coordination.queues.core.attempt_history import AttemptHistory, FailedAttempt, exception_in
 from coordination.queues.core.stall_rules import BusyConsumer, QueueStall
-from coordination.supervisor.roles import Role
 from coordination.transactions.core.endings import EndingCount, ending_of, merge
-from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessStatus
+from coordination.workers.heartbeats.types import LastHeartbeat, ProcessKind, ProcessStatus
+from coordination.workers.supervisor.roles import Role
 from tests.support.hanging import blocked, waiter
 
 NOW = 1_800_000_000_000

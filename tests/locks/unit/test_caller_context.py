@@ -4,7 +4,7 @@ import asyncio
 
 from coordination.locks.client import caller_context
 from coordination.runtime import process_identity
-from coordination.workers import celery_integration
+from coordination.workers.celery import hooks as celery_integration
 from tests.support.locks.continuation_tasks import patient
 
 

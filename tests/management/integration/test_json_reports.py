@@ -8,7 +8,7 @@ import pytest
 from django.core.management import call_command
 
 from coordination import counter, queue
-from coordination.beats.repository import read_beats
+from coordination.workers.beat_reports.repository import read_beats
 from tests.support.audit_log import pausing
 from tests.support.beat_records import SteppedBeat, age_records
 from tests.support.celery_rows import store_messages

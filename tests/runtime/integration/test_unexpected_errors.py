@@ -10,8 +10,9 @@ from coordination.django_tasks import heartbeats_and_pruning
 from coordination.membership.api import Membership
 from coordination.queues.client import consumer as queue_consumer
 from coordination.queues.client.execution import attempt_runner
-from coordination.workers import beat, heartbeat
-from coordination.workers.types import ProcessKind, ProcessStatus
+from coordination.workers import beat
+from coordination.workers.heartbeats import sender as heartbeat
+from coordination.workers.heartbeats.types import ProcessKind, ProcessStatus
 from tests.support.databases import ALIASES
 from tests.support.django_tasks.task_queues import name
 from tests.support.queues.stores import redis_queues

@@ -11,9 +11,10 @@ from django.db import transaction
 from django.db.models import F
 
 from coordination import conf
-from coordination.celery_outbox import portable_sql, queue_workers
+from coordination.base import portable_sql
+from coordination.base.portable_sql import PortableSql
+from coordination.celery_outbox import queue_workers
 from coordination.celery_outbox.once import retention, running
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.sending import autocommit, new_rows, publishing, row_buffer
 from coordination.celery_outbox.sweeper import (

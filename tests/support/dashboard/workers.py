@@ -3,9 +3,9 @@
 from typing import Any
 
 from coordination import conf, registry
-from coordination.workers.heartbeat_store import get_heartbeat_store
-from coordination.workers.stores.protocol import HeartbeatStore
-from coordination.workers.types import ProcessKind, ProcessStatus
+from coordination.workers.heartbeats.stores.backends import get_heartbeat_store
+from coordination.workers.heartbeats.stores.protocol import HeartbeatStore
+from coordination.workers.heartbeats.types import ProcessKind, ProcessStatus
 
 
 def known() -> HeartbeatStore:

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import mkdtemp
 
-from coordination.beats.repository import read_beats
+from coordination.workers.beat_reports.repository import read_beats
 from tests.support.drills.commands import follow
 from tests.support.drills.switches import switched_on
 from tests.support.drills.watching import alarm, ends

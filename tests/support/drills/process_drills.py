@@ -1,6 +1,6 @@
 """Workers that freeze."""
 
-from coordination.workers.heartbeat_store import get_heartbeat_store
+from coordination.workers.heartbeats.stores.backends import get_heartbeat_store
 from tests.support.drills.watching import alarm, ends
 from tests.support.process_trees import frozen_process
 

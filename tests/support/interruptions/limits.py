@@ -21,7 +21,7 @@ REQUEST_LIMITS = (
     "coordination.connections.sqlite.django_file.DJANGO_TIMEOUT_MS",
     "coordination.connections.celery.broker.TIMEOUT_S",
     "coordination.caches.client.delete_on_commit.COMMIT_WAIT_MS",
-    "coordination.celery_outbox.portable_sql.DEADLINE_MS",
+    "coordination.base.portable_sql.DEADLINE_MS",
     "coordination.celery_outbox.sweeper.surroundings.TIMEOUT_S",
     "coordination.celery_outbox.worker.broker_reports.TIMEOUT_S",
     "coordination.health.monitor.COLD_WAIT_S",

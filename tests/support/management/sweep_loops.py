@@ -7,8 +7,8 @@ from functools import partial
 from coordination.connections import visits
 from coordination.management.subcommands import sweep
 from coordination.runtime.shutdown import background_thread
-from coordination.supervisor import visit_plans
 from coordination.transactions.recovery import sweeper
+from coordination.workers.supervisor import visit_plans
 
 
 def run_orphan_scans(stop, using):

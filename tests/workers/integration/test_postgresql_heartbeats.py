@@ -8,9 +8,9 @@ from coordination import conf
 from coordination.doctor import ProbeFinding, processes
 from coordination.health.api import read_health, reset_health
 from coordination.health.types import Cause
-from coordination.supervisor.roles import Role
-from coordination.workers.stores import postgresql
-from coordination.workers.types import ProcessKind
+from coordination.workers.heartbeats.stores import postgresql
+from coordination.workers.heartbeats.types import ProcessKind
+from coordination.workers.supervisor.roles import Role
 from tests.support.connections.pgbouncer import pool
 from tests.support.dashboard.users import signed_in, viewer
 from tests.support.dashboard.workers import known, tell

@@ -6,8 +6,8 @@ from celery import current_app
 from config.servers import Servers
 from coordination.celery_support.backlog import backlog
 from coordination.runtime.retry import RetryBackoff
-from coordination.workers.stores.protocol import RETENTION_S
-from coordination.workers.types import LastHeartbeat, ProcessKind
+from coordination.workers.heartbeats.stores.protocol import RETENTION_S
+from coordination.workers.heartbeats.types import LastHeartbeat, ProcessKind
 from dashboard.workers import queries
 from tests.support.dashboard.users import signed_in, viewer
 from tests.support.dashboard.workers import forget_workers, known, tell

@@ -7,7 +7,7 @@ import sys
 import pytest
 from django.db import connection
 
-from coordination.beats.repository import read_beats
+from coordination.workers.beat_reports.repository import read_beats
 from tests.support.beat_records import age_records
 from tests.support.dashboard.screens import ada
 from tests.support.databases import ALIASES
@@ -58,7 +58,9 @@ SCHEDULERS = {
     "django_celery_beat": ("django_celery_beat.schedulers.DatabaseScheduler", DATABASE_ENTRY),
     "redbeat": ("redbeat.schedulers.RedBeatScheduler", REDIS_ENTRY),
 }
-FREQUENT_REPORTS = "from coordination.beats import reporter\nreporter.REPORT_MS = 200"
+FREQUENT_REPORTS = (
+    "from coordination.workers.beat_reports import reporter\nreporter.REPORT_MS = 200"
+)
 
 
 def start_beat(package, folder):

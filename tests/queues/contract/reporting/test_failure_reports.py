@@ -8,7 +8,7 @@ from coordination import Postpone
 from coordination.health.api import read_health, reset_health
 from coordination.health.types import Cause, HealthStatus
 from coordination.queues.core import outage_rules, postponement_rules, stall_rules
-from coordination.workers import stall_reports
+from coordination.workers.heartbeats import stall_reports
 from tests.support.dashboard.workers import forget_workers
 from tests.support.databases import ALIASES
 from tests.support.logged_errors import logged_errors

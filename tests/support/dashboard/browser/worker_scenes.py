@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from coordination.workers.types import ProcessKind, RunningTask
+from coordination.workers.heartbeats.types import ProcessKind, RunningTask
 from tests.support.dashboard.workers import forget_workers, tell
 
 _HERE_S = -60

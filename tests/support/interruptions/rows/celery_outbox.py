@@ -9,10 +9,10 @@ from kombu.exceptions import OperationalError
 from psycopg.errors import QueryCanceled
 
 from coordination import conf, once
+from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import queue_workers, row_changes
 from coordination.celery_outbox.core.states import UNFINISHED
 from coordination.celery_outbox.once import running
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.sending import consumers, interception, publishing
 from coordination.celery_outbox.sweeper import due_rows, job, surroundings, sweep_states

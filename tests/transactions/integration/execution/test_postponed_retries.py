@@ -14,7 +14,7 @@ from coordination.transactions.messaging import backpressure, branch_requests
 from coordination.transactions.recovery import sweeper
 from coordination.transactions.stores.backends import store
 from coordination.transactions.stores.tables import Branch
-from coordination.workers import local_workers
+from coordination.workers.celery import local_workers
 from tests.support.databases import WITH_LEDGERS
 from tests.support.transactions import broker
 from tests.support.transactions.external_steps import Retried, lose_reply, new_provider, provider

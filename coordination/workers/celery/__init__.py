@@ -1,0 +1,1 @@
+"""Concord's part in a Celery worker, and the workers that start on demand."""

@@ -1,0 +1,1 @@
+"""The status that each background process reports, and the stores that keep it."""

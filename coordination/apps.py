@@ -1,7 +1,7 @@
 """The AppConfig of the `coordination` app."""
 
 import select
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from threading import Event
 from typing import Any
@@ -39,10 +39,10 @@ class CoordinationConfig(AppConfig):
         """Set up Celery, and register the checks, signal receivers and every app's participants."""
         # The imports that look unused register checks, receivers and fork hooks.
         from coordination.audit import groups
-        from coordination.checks import startup
         from coordination.connections import fork_resets, hand_over_hooks  # noqa: F401
         from coordination.connections.django_db import application_name, patches, table_format
         from coordination.django_tasks import receivers  # noqa: F401
+        from coordination.health.checks import startup
         from coordination.http import checks as http_checks  # noqa: F401
         from coordination.management import (
             dump_and_flush_hooks,
@@ -128,14 +128,10 @@ def _connect_upcalls() -> None:
     upcalls.load_builtin_participants.connect(_load_builtin_participants)
     upcalls.ping_store.connect(_ping_store)
     upcalls.findings_about.connect(_findings_about)
-    upcalls.read_overdue_follow_ups.connect(_read_overdue_follow_ups)
-    upcalls.read_schedules.connect(_read_schedules)
-    upcalls.count_finished_tasks.connect(_count_finished_tasks)
     upcalls.record_refused_commit.connect(_record_refused_commit)
     upcalls.report_attempts.connect(_report_attempts)
     upcalls.report_expiries.connect(_report_expiries)
     upcalls.report_stalls.connect(_report_stalls)
-    upcalls.value_locations.connect(_value_locations)
 
 
 def _load_builtin_participants() -> None:
@@ -177,27 +173,3 @@ def _findings_about(scopes: Mapping[str, str]) -> Sequence[Any]:
     from coordination.health.api import findings_about
 
     return findings_about(scopes)
-
-
-def _read_overdue_follow_ups() -> Iterable[object]:
-    from coordination.django_tasks.operator.follow_up_facts import read_overdue_follow_ups
-
-    return read_overdue_follow_ups()
-
-
-def _count_finished_tasks(store: str, message_ids: Sequence[str]) -> int:
-    from coordination.django_tasks.message_tasks import count_finished
-
-    return count_finished(store, message_ids)
-
-
-def _read_schedules(alias: str, deadline_ms: int) -> Iterable[object]:
-    from coordination.django_tasks.operator.schedule_facts import read_schedules
-
-    return read_schedules(alias, deadline_ms=deadline_ms)
-
-
-def _value_locations() -> Iterable[object]:
-    from coordination.management.value_locations import list_locations
-
-    return list_locations()

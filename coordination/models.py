@@ -26,8 +26,8 @@ from coordination.counters.stores.tables import (
 from coordination.django_tasks.follow_ups.tables import TaskGroup, TaskPart
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.tables import TaskKey, TaskRow
+from coordination.health.charts.records import HistoryBucket
 from coordination.health.records import Incident
-from coordination.history.records import HistoryBucket
 from coordination.kernel.exports import lazy_exports
 from coordination.locks.continuations.tables import Continuation
 from coordination.locks.observe.records import (

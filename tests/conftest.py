@@ -18,7 +18,7 @@ from coordination import conf, registry
 from coordination.connections.django_db import slow_waits
 from coordination.connections.postgresql import listener, pool
 from coordination.health.api import reset_health
-from coordination.management import value_locations
+from coordination.health.probes import value_locations
 from coordination.runtime import upcalls
 from coordination.runtime.attempt_identity import current_attempt, exit_attempt
 from coordination.transactions.deciding import healing

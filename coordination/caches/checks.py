@@ -1,4 +1,4 @@
-"""System checks for the Concord caches in `CACHES`. `coordination.checks` registers them."""
+"""System checks for the Concord caches in `CACHES`. `coordination.health.checks` registers them."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""System checks for the configured Paxos acceptors. `coordination.checks` registers them."""
+"""System checks for the configured Paxos acceptors. `coordination.health.checks` registers them."""
 
 from collections.abc import Iterator
 

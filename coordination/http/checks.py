@@ -10,7 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.urls import NoReverseMatch, reverse
 
 from coordination import conf
-from coordination.checks import TAG
+from coordination.health.checks import TAG
 from coordination.kernel.settings.values import Settings
 
 

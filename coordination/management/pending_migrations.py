@@ -12,7 +12,7 @@ from django.db import connections
 from coordination import conf
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.deadlines import custom_deadline
-from coordination.doctor.database import known_migrations
+from coordination.health.doctor.database import known_migrations
 from coordination.kernel.settings.values import DATABASE
 from coordination.runtime import clock
 from coordination.runtime.shutdown import POLL_S, stop_on_signal

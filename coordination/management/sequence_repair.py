@@ -6,7 +6,7 @@ from typing import Any, Final
 from django.core.management import CommandError
 from django.db import DatabaseError, connections, router
 
-from coordination.doctor.sequences import SAMPLED_MESSAGES, find_lagging
+from coordination.health.doctor.sequences import SAMPLED_MESSAGES, find_lagging
 from coordination.routers import LABEL
 
 MARGIN: Final = 1_000

@@ -3,7 +3,7 @@
 Prefer an argument. These calls start in a thread or task that has no caller in a higher layer.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from threading import Event
 from typing import Any
 
@@ -39,15 +39,6 @@ ping_store: Upcall[[str, str], None] = Upcall()
 findings_about: Upcall[[Mapping[str, str]], Sequence[Any]] = Upcall()
 """Returns each `ObjectFinding` of health about the object with these keys, by `ScopeKind`."""
 
-read_overdue_follow_ups: Upcall[[], Iterable[Any]] = Upcall()
-"""Returns each `OverdueFollowUp` of Django's tasks."""
-
-read_schedules: Upcall[[str, int], Iterable[Any]] = Upcall()
-"""Returns the `ScheduleFacts` of a task backend, within a deadline in milliseconds."""
-
-count_finished_tasks: Upcall[[str, Sequence[str]], int] = Upcall()
-"""Returns how many of a store's messages, by id, belong to tasks that are known to have ended."""
-
 record_refused_commit: Upcall[[Any], None] = Upcall()
 """Shows on the page of a grant's lock that a transaction could not commit. It never raises."""
 
@@ -59,6 +50,3 @@ report_expiries: Upcall[[tuple[Any, ...]], None] = Upcall()
 
 report_stalls: Upcall[[str, Callable[[], Sequence[Any]], Event], None] = Upcall()
 """Reports each `QueueStall` of a queue to health, until there are none or the event is set."""
-
-value_locations: Upcall[[], Iterable[Any]] = Upcall()
-"""Returns each `ValueLocation` that health may sample for missing encryption keys."""

@@ -21,8 +21,8 @@ from django.db import connections
 from coordination import conf
 from coordination.audit.tables import AuditEntry
 from coordination.connections.django_db.deadlines import custom_deadline
+from coordination.health.charts.sampler import TIME_CURSOR
 from coordination.health.queries import OBSERVER, parse_observer
-from coordination.history.sampler import TIME_CURSOR
 from coordination.kernel.timestamps import from_us
 from coordination.observing.cursors import FEED_CURSOR
 

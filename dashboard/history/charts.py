@@ -13,7 +13,7 @@ import threading
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from coordination.history.buckets import (
+from coordination.health.charts.buckets import (
     BUCKET_S,
     MEASUREMENTS,
     RETENTION_S,
@@ -21,9 +21,9 @@ from coordination.history.buckets import (
     Primitive,
     round_down,
 )
-from coordination.history.records import HistoryBucket
-from coordination.history.sampler import TIME_CURSOR
-from coordination.history.series import SPAN_MAX_S, ChartGrid, choose_grid, compute_series
+from coordination.health.charts.records import HistoryBucket
+from coordination.health.charts.sampler import TIME_CURSOR
+from coordination.health.charts.series import SPAN_MAX_S, ChartGrid, choose_grid, compute_series
 from coordination.observing.tables import Cursor
 from coordination.runtime.clock import monotonic
 

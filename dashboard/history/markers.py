@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from coordination.health.charts.buckets import Primitive
 from coordination.health.records import Incident
-from coordination.history.buckets import Primitive
 
 from ..interventions.queries import latest_interventions
 from .incidents import IncidentRow, overlapping

@@ -16,7 +16,9 @@ IMPORTERS = {"__import__", "import_module", "import_string", "resolve_name"}
 
 #: The paths that a module only compares with other names, and never imports.
 COMPARED = {
-    "coordination.checks.libraries": {"concord_dashboard.login_backend.LoginThrottleBackend"},
+    "coordination.health.checks.libraries": {
+        "concord_dashboard.login_backend.LoginThrottleBackend"
+    },
     "coordination.queues.app_modules": {
         "coordination.django_tasks",
         "coordination.django_tasks.schedule.declarations.periodic",

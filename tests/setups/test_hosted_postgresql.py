@@ -20,8 +20,8 @@ from coordination.consensus.core.types import (
 )
 from coordination.consensus.stores.postgresql.acceptor import PostgresAcceptor
 from coordination.consensus.stores.postgresql.store import PostgresRegisters
-from coordination.doctor import database as database_probe
 from coordination.exceptions import CoordinationError, StoreUnavailable
+from coordination.health.doctor import database as database_probe
 from coordination.management.marked_stores import marked_stores
 from coordination.observing.losses import marks
 from coordination.observing.losses.monitor import ContinuityMonitor

@@ -13,10 +13,10 @@ from coordination import conf
 from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.connections.django_db.introspection import has_table, writable_aliases
 from coordination.django_tasks.configured_backends import task_backends
+from coordination.django_tasks.core.health_facts import OVERDUE_MS, OverdueFollowUp
 from coordination.django_tasks.follow_ups.tables import PartOutcome, TaskGroup, TaskPart
 from coordination.django_tasks.operator.task_groups import GroupAddress, final_task_of, parts_with
 from coordination.django_tasks.tables import TaskRow
-from coordination.health.rules.follow_up_problems import OVERDUE_MS, OverdueFollowUp
 from coordination.kernel.timestamps import to_us
 from coordination.runtime.datetimes import instants
 

@@ -8,6 +8,7 @@ from django.db import connections
 
 from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.django_tasks.configured_backends import task_backends
+from coordination.django_tasks.core.health_facts import FAILING_RUNS, RunFacts, ScheduleFacts
 from coordination.django_tasks.errors import path_of
 from coordination.django_tasks.indexes import IS_NOT_RUNNING, NAME_KEY, TaskStage
 from coordination.django_tasks.message_body import ENCODED
@@ -18,7 +19,6 @@ from coordination.django_tasks.schedule.replacement import COUNTS_AS_RUN
 from coordination.django_tasks.schedule.status import OVERDUE_US
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.tables import SKIPPED, TaskRow
-from coordination.health.rules.schedule_problems import FAILING_RUNS, RunFacts, ScheduleFacts
 from coordination.kernel.handler_signals import Reject
 from coordination.kernel.http_statuses import with_http_status
 from coordination.kernel.schedule_keys import task_path

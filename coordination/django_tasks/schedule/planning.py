@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from coordination.django_tasks.core.health_facts import FAILING_RUNS
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.schedule.timetables import Timetable
-from coordination.health.rules.schedule_problems import FAILING_RUNS
 
 ABANDONED_US: Final = 90_000_000
 """After this long without a confirmation, no running sweeper has a row's timetable."""

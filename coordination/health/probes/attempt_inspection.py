@@ -16,7 +16,7 @@ from coordination.health.rules.attempt_problems import problems_of
 from coordination.health.rules.text_parts import is_task_queue, queue_name, store_alias
 from coordination.kernel.settings.values import RABBITMQ
 from coordination.queues.stores.backends import queue_store
-from coordination.runtime import clock, upcalls
+from coordination.runtime import clock
 from coordination.workers.heartbeats.attempt_reports import read_histories
 
 
@@ -65,7 +65,9 @@ def _count_waiting(key: str, messages: Sequence[str], names_in: Callable[[str], 
     count = len(messages)
     if is_task_queue(key):
         try:
-            count -= upcalls.count_finished_tasks(store_alias(key), messages)
+            from coordination.django_tasks.message_tasks import count_finished
+
+            count -= count_finished(store_alias(key), messages)
         finally:
             connections.close_all()
     counts = _count_messages(key, names_in)

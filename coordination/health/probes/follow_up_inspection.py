@@ -6,7 +6,6 @@ from coordination.health.causes import Cause
 from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import Inspection
 from coordination.health.rules.follow_up_problems import problems_of
-from coordination.runtime import upcalls
 
 
 class FollowUpInspection(Inspection):
@@ -18,4 +17,6 @@ class FollowUpInspection(Inspection):
     rechecks_findings = False
 
     def _find(self) -> Iterator[RawProblem]:
-        return problems_of(upcalls.read_overdue_follow_ups())
+        from coordination.django_tasks.operator.follow_up_facts import read_overdue_follow_ups
+
+        return problems_of(read_overdue_follow_ups())

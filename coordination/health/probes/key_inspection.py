@@ -13,9 +13,10 @@ from coordination import conf
 from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.health.causes import Cause
 from coordination.health.findings import RawProblem
+from coordination.health.probes import value_locations
 from coordination.health.probes.inspections import Inspection
 from coordination.health.rules.key_problems import missing_key
-from coordination.runtime import clock, deadlines, upcalls
+from coordination.runtime import clock, deadlines
 from coordination.security.reencryption import ValueLocation
 
 logger = logging.getLogger(__name__)
@@ -94,7 +95,7 @@ class KeyInspection(Inspection):
     def _begin_round(self) -> None:
         batches = ROUND_BATCHES if self._scans else FIRST_ROUND_BATCHES
         if not self._scans:
-            locations = upcalls.value_locations()
+            locations = value_locations.list_locations()
             self._scans = [_Scan(location) for location in locations if location.is_sampled]
         for scan in self._scans:
             scan.batches_left = batches

@@ -8,7 +8,7 @@ from coordination.health.causes import Cause
 from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import DEADLINE_MS, Inspection
 from coordination.health.rules.schedule_problems import problems_of
-from coordination.runtime import clock, upcalls
+from coordination.runtime import clock
 
 
 class ScheduleInspection(Inspection):
@@ -24,8 +24,10 @@ class ScheduleInspection(Inspection):
         self._backend = backend
 
     def _find(self) -> Iterator[RawProblem]:
+        from coordination.django_tasks.operator.schedule_facts import read_schedules
+
         try:
-            schedules = upcalls.read_schedules(self._backend, DEADLINE_MS)
+            schedules = read_schedules(self._backend, deadline_ms=DEADLINE_MS)
         finally:
             connections.close_all()
         for schedule in schedules:

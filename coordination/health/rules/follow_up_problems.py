@@ -5,29 +5,19 @@ They share the outbox's cause, under which their incidents are stored.
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 from urllib.parse import quote
 
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
+from coordination.django_tasks.core.health_facts import OverdueFollowUp
 from coordination.health.causes import Cause, HealthStatus
 from coordination.health.findings import PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import Params
 
-OVERDUE_MS: Final = 60_000
 FOLLOWS: Final = "follows"
 """The parameter that tells such a problem from an outbox's. It has the id of a task or a group."""
-
-
-class OverdueFollowUp(NamedTuple):
-    """A task that should have been enqueued after another task, or after a group."""
-
-    task: str
-    since_ms: int
-    follows: str
-    group_database: str = ""
-    """Empty for a failure handler."""
 
 
 def problems_of(overdue: Iterable[OverdueFollowUp]) -> Iterator[RawProblem]:

@@ -1,12 +1,12 @@
 """Finds and describes periodic tasks that are overdue or have failed."""
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
+from coordination.django_tasks.core.health_facts import FAILING_RUNS, RunFacts, ScheduleFacts
 from coordination.health.causes import Cause, HealthStatus
 from coordination.health.findings import PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
@@ -16,36 +16,6 @@ from coordination.kernel.schedule_keys import task_path
 
 FAILED_MS: Final = 30_000
 """How long a frequent schedule has to follow a failed run with a success."""
-FAILING_RUNS: Final = 3
-"""This many runs with errors are a problem, even if they are recent or have attempts left."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RunFacts:
-    """One run of a periodic task. It counts as FAILED if a newer run has replaced it."""
-
-    status: str
-    """A `TaskResultStatus`."""
-    age_ms: int
-    """How long ago the run ended, or else was enqueued."""
-    exception: str
-    """The class of the run's last error, if it has had any."""
-    was_refused: bool = False
-    was_skipped: bool = False
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ScheduleFacts:
-    """A schedule that is neither paused nor retired."""
-
-    name: str
-    backend: str
-    overdue_ms: int | None
-    """How long ago the next run was due, if it counts as overdue."""
-    error: str
-    """Why that run could not be enqueued."""
-    runs: Sequence[RunFacts]
-    """The latest runs, newest first."""
 
 
 def problems_of(schedule: ScheduleFacts, now_ms: int) -> Iterator[RawProblem]:

@@ -10,12 +10,12 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import translation
 
 from coordination import conf
-from coordination.checks import TAG, shared_commits
-from coordination.checks.capabilities import with_capability_errors
-from coordination.checks.jobs import check_skipped_modules
-from coordination.doctor import Probe, health_messages, processes, report
-from coordination.doctor.runner import probe_all
 from coordination.health.api import read_health, reset_health
+from coordination.health.checks import TAG, shared_commits
+from coordination.health.checks.capabilities import with_capability_errors
+from coordination.health.checks.jobs import check_skipped_modules
+from coordination.health.doctor import Probe, health_messages, processes, report
+from coordination.health.doctor.runner import probe_all
 from coordination.health.types import Health
 from coordination.management.output import add_json_argument, write_report
 from coordination.workers.supervisor import skipped_modules

@@ -9,8 +9,8 @@ from typing import Any
 from coordination import conf
 from coordination.audit.api import system_user
 from coordination.connections.django_db import database
-from coordination.doctor.report import problem_json
 from coordination.exceptions import InvalidArgument
+from coordination.health.doctor.report import problem_json
 from coordination.health.losses import StoreLoss, acknowledge_loss, read_losses, read_moves
 from coordination.health.rules.text_parts import concord_command
 from coordination.management.command_origin import command_origin

@@ -15,7 +15,7 @@ from coordination.connections import visits
 from coordination.connections.backend_settings import cache_aliases
 from coordination.connections.django_db import database
 from coordination.counters.observe import pipeline as counters
-from coordination.history import sampler as history
+from coordination.health.charts import sampler as history
 from coordination.kernel.settings.values import REDIS
 from coordination.locks.observe import pipeline as locks
 from coordination.management.incident_threads import make_incident_threads

@@ -14,7 +14,7 @@ from django.core.management import load_command_class
 from django.core.management.base import CommandError
 
 from coordination import conf
-from coordination.checks.prepared_transactions import startup_warnings
+from coordination.health.checks.prepared_transactions import startup_warnings
 from coordination.kernel.suggestions import unknown_message
 from coordination.management.output import add_json_argument, refuse_json, write_report
 from coordination.management.subcommands import load_subcommand

@@ -3,7 +3,7 @@
 import pytest
 from django.db import connections
 
-from coordination.checks import check_alert_mail_backend, check_alerts
+from coordination.health.checks import check_alert_mail_backend, check_alerts
 from coordination.kernel.settings.parser import SettingsError, parse_settings
 from tests.support.alerts.mail_settings import use_mail_backend
 

@@ -10,9 +10,9 @@ from django.conf import settings as django_settings
 from kombu import Exchange, Queue
 
 from coordination.celery_support import signatures
-from coordination.checks import check_server_settings
-from coordination.doctor import broker as broker_probe
 from coordination.exceptions import InvalidArgument
+from coordination.health.checks import check_server_settings
+from coordination.health.doctor import broker as broker_probe
 from coordination.locks import task_handlers
 from coordination.locks.continuations import runner
 from coordination.locks.continuations.tables import Continuation

@@ -12,10 +12,11 @@ from django.core.checks import CheckMessage, run_checks
 from django.db import connections
 from pytest_django import Settings
 
-from coordination import checks, conf, failpoints, registry, tasks
+from coordination import conf, failpoints, registry, tasks
 from coordination.celery_support import application
 from coordination.connections.celery import compat as celery_compat
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
+from coordination.health import checks
 from coordination.transactions.participants import registry as transaction_registry
 from tests.support.celery_outbox.serializers import OWN_JSON, SEALED, own_serializers  # noqa: F401
 from tests.support.management.concord_command import manage

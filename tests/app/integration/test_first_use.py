@@ -35,7 +35,7 @@ ENGINES = [
     "coordination.*.observe.projection",
     "coordination.*.stores.backends",
     "coordination.connections.postgresql.pool",
-    "coordination.doctor.database",
+    "coordination.health.doctor.database",
     "coordination.fencing.model",
     "coordination.versions.model",
     "coordination.workers",

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 from coordination import optional_packages
-from coordination.checks.libraries import check_optional_packages
 from coordination.connections import tracing
+from coordination.health.checks.libraries import check_optional_packages
 from coordination.runtime import clock
 
 SETUP = """

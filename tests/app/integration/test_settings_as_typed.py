@@ -17,8 +17,8 @@ from django_redis.serializers.json import JSONSerializer
 
 from coordination import conf, registry
 from coordination.connections.redis.store import RedisStore
-from coordination.doctor import zookeeper_rabbitmq
 from coordination.exceptions import StoreUnavailable
+from coordination.health.doctor import zookeeper_rabbitmq
 from coordination.kernel.settings.values import StoreRoute
 
 SECRET = "hunter2"

@@ -8,11 +8,11 @@ from django.core.checks import ERROR
 from django.db import connections
 
 from config.servers.ports import free_port
-from coordination import checks
-from coordination.checks import shared_commit_messages
-from coordination.checks.prepared_transactions import listed_database_warnings
-from coordination.doctor import commit_facts
-from coordination.doctor import database as database_probe
+from coordination.health import checks
+from coordination.health.checks import shared_commit_messages
+from coordination.health.checks.prepared_transactions import listed_database_warnings
+from coordination.health.doctor import commit_facts
+from coordination.health.doctor import database as database_probe
 from coordination.health.server_checks import configured_checks
 from coordination.transactions.block import declarations
 from tests.support.connections.unconfigured_postgresql import unconfigured

@@ -33,7 +33,7 @@ from coordination import participant
 def note(tx): ...
 """
 WARN = """
-from coordination.checks.jobs import check_sqlite_transaction_mode
+from coordination.health.checks.jobs import check_sqlite_transaction_mode
 print(*check_sqlite_transaction_mode(None))
 """
 

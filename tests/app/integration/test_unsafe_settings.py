@@ -9,7 +9,7 @@ from psycopg import IsolationLevel
 
 from coordination import conf
 from coordination.celery_support import default_routes, routing
-from coordination.checks.startup import check_before_start
+from coordination.health.checks.startup import check_before_start
 from tests.support.supervisor.projects import UserProject
 
 REDIS = {"redis": "redis://h/1"}

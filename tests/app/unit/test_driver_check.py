@@ -2,7 +2,7 @@
 
 import sys
 
-from coordination.checks.databases import check_postgresql_driver
+from coordination.health.checks.databases import check_postgresql_driver
 
 
 def test_installed_psycopg2_is_reported_without_importing_it(tmp_path, monkeypatch):

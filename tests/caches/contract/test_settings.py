@@ -11,7 +11,7 @@ from django_redis.serializers.json import JSONSerializer
 from pytest_django import Settings
 
 from coordination.caches.backends.coherent import CoherentCache
-from coordination.checks import startup
+from coordination.health.checks import startup
 from tests.support.caches.backends import entry
 
 LOCAL = "django.core.cache.backends.locmem.LocMemCache"

@@ -12,7 +12,7 @@ from coordination import once
 from coordination.celery_outbox import reencryption
 from coordination.celery_outbox.tables import CeleryBroker, CeleryMessage
 from coordination.exceptions import DecryptionFailed
-from coordination.management import value_locations
+from coordination.health.probes import value_locations
 from coordination.queues.inbox.tables import InboxRecord
 from coordination.security import encryption
 from tests.support.celery_outbox.in_process import effects, shop, states, sweep, write

@@ -29,7 +29,7 @@ from coordination.connections.django_db.deadlines import (
 )
 from coordination.connections.postgresql.pool import PostgreSQLPool, drop_all
 from coordination.django_tasks.database_retry import retry_during_outage
-from coordination.doctor.database import probe
+from coordination.health.doctor.database import probe
 from tests.support.connections.mariadb import mariadb
 from tests.support.databases import ALIASES
 from tests.support.scratch_databases import scratch_database

@@ -16,8 +16,8 @@ from coordination import (
     queue,
 )
 from coordination.connections.postgresql import listener as connection_listener
-from coordination.doctor import database as database_probe
 from coordination.exceptions import OutcomeUnknown
+from coordination.health.doctor import database as database_probe
 from coordination.runtime.wakeup import WakeupRegistry
 from coordination.versions.client.attempt import Attempt
 from dashboard.database import query_timeout

@@ -27,8 +27,8 @@ from coordination.connections.django_db.deadlines import translate_connection_er
 from coordination.connections.django_db.lifecycle import close_old_connections
 from coordination.connections.postgresql import listener, pool
 from coordination.connections.postgresql.pool import PostgreSQLPool
-from coordination.doctor import database as database_probe
 from coordination.exceptions import StoreUnavailable
+from coordination.health.doctor import database as database_probe
 from coordination.transactions.execution import worker
 from coordination.transactions.participants import registry
 from coordination.transactions.stores.tables import Branch

@@ -8,11 +8,11 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from coordination.checks import check_server_settings
 from coordination.connections.rabbitmq.address import address_of
 from coordination.connections.rabbitmq.store import ConnectionRole, RabbitMQStore
-from coordination.doctor import zookeeper_rabbitmq
 from coordination.exceptions import StoreUnavailable
+from coordination.health.checks import check_server_settings
+from coordination.health.doctor import zookeeper_rabbitmq
 from tests.support.connections.certificates import write_certificate
 
 TRUST = "cacertfile={certificate}"

@@ -11,9 +11,9 @@ from coordination import lock, queue
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.backends.write_notify import WriteNotifyCache
 from coordination.connections.redis.store import RedisStore
-from coordination.doctor import Probe
-from coordination.doctor import redis as redis_probe
 from coordination.exceptions import NotSupportedByStore
+from coordination.health.doctor import Probe
+from coordination.health.doctor import redis as redis_probe
 from coordination.locks.client import heartbeat
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.waiting import until

@@ -24,9 +24,9 @@ from coordination.counters.core.types import CounterChange, CounterOperation, Co
 from coordination.counters.stores.redis.store import RedisCounterStore
 from coordination.counters.stores.redis.store import shard_of as counter_shard_of
 from coordination.counters.stores.redis.store import shard_prefix as counter_shard_prefix
-from coordination.doctor import broker
-from coordination.doctor import redis as redis_probe
 from coordination.exceptions import NotSupportedByStore, StoreUnavailable
+from coordination.health.doctor import broker
+from coordination.health.doctor import redis as redis_probe
 from coordination.queues.stores.redis.keys import keys_of, shard_of
 from coordination.queues.stores.redis.store import RedisQueues
 from tests.support.connections.own_redis import OwnRedis, own_redis

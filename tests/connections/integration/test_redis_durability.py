@@ -19,10 +19,10 @@ from coordination.django_tasks import enqueue_many, remote_results, retry, task_
 from coordination.django_tasks.follow_ups import failures
 from coordination.django_tasks.framework import InvalidTask
 from coordination.django_tasks.tables import TaskRow
-from coordination.doctor import redis as redis_probe
-from coordination.doctor import redis_durability
 from coordination.exceptions import NotSupportedByStore, StoreUnavailable, TransactionAborted
 from coordination.fencing.tokens import UNFENCED
+from coordination.health.doctor import redis as redis_probe
+from coordination.health.doctor import redis_durability
 from coordination.queues.outbox import relay
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.transactions.core.types import ActualOutcome, Outcome

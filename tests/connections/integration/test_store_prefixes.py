@@ -15,8 +15,8 @@ from coordination.celery_support.replays import RedisReplayRecord
 from coordination.connections.rabbitmq.address import address_of
 from coordination.connections.zookeeper.requests import GetChildren
 from coordination.consensus.api import register
-from coordination.doctor import redis as redis_probe
 from coordination.fencing.stores.redis.store import PREFIXES
+from coordination.health.doctor import redis as redis_probe
 from coordination.health.probes import store_pings
 from coordination.membership import Membership
 from coordination.models import LossReport, Violation

@@ -4,7 +4,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordination.checks import check_server_settings
 from coordination.connections.rabbitmq.address import address_of
 from coordination.connections.rabbitmq.store import RabbitMQStore
 from coordination.connections.redis import address as redis_address
@@ -13,6 +12,7 @@ from coordination.connections.redis.store import RedisStore
 from coordination.connections.zookeeper.security import node_acl
 from coordination.connections.zookeeper.store import ZooKeeperStore
 from coordination.exceptions import InvalidArgument, StoreUnavailable
+from coordination.health.checks import check_server_settings
 from coordination.kernel import urls
 from coordination.kernel.settings.stores import STORE_OPTIONS, parse_stores
 from coordination.kernel.settings.validators import SettingsError

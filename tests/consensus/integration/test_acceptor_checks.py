@@ -7,10 +7,10 @@ import pytest
 from django.conf import settings as django_settings
 from pytest_django import Settings
 
-from coordination import checks
 from coordination.consensus.stores.paxos.store import PaxosRegisters
-from coordination.doctor.acceptors import probe
 from coordination.exceptions import InvalidArgument
+from coordination.health import checks
+from coordination.health.doctor.acceptors import probe
 from coordination.management.subcommands import acceptors
 from tests.support.consensus.fixtures import (
     ALIASES,

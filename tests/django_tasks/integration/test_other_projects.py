@@ -16,7 +16,7 @@ from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import serialize_call
 from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
 from coordination.django_tasks.tables import TaskKey, TaskRow
-from coordination.doctor import neighbours
+from coordination.health.doctor import neighbours
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.runtime.retry import RetryPace
 from coordination.security.project_identity import HEADER, ProjectIdentity

@@ -6,10 +6,10 @@ from datetime import UTC, date, datetime, timedelta
 
 import pytest
 
-from coordination.checks import check_schedule_backends, check_schedules
 from coordination.django_tasks import periodic
 from coordination.django_tasks.schedule import declarations, planning
 from coordination.exceptions import InvalidArgument
+from coordination.health.checks import check_schedule_backends, check_schedules
 from coordination.kernel.timestamps import from_us, to_us
 from coordination.queues.app_modules import TASK_MODULES
 from tests.support.django_tasks import task_bodies

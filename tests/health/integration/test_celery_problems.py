@@ -5,8 +5,8 @@ from django.db import connections, transaction
 
 from coordination.celery_outbox.operator import databases, health_queries, sweeper_presence
 from coordination.celery_outbox.operator.databases import now_us
-from coordination.doctor import database, health_messages
 from coordination.health.api import read_health, reset_health, uses_celery_outbox
+from coordination.health.doctor import database, health_messages
 from coordination.health.probes import celery_inspection
 from coordination.health.types import Cause, HealthStatus
 from coordination.workers.supervisor.roles import ProjectFacts, Role, needed_roles

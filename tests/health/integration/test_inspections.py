@@ -256,7 +256,7 @@ def keys(**secrets):
 def test_values_under_a_missing_key(
     settings, own_redis, capsys, monkeypatch, encrypting_packages, later, subject
 ):
-    monkeypatch.setattr("coordination.management.value_locations.PACKAGES", encrypting_packages)
+    monkeypatch.setattr("coordination.health.probes.value_locations.PACKAGES", encrypting_packages)
     monkeypatch.setattr("coordination.health.probes.key_inspection.REQUESTED_RUN_S", 8)
     use_store(settings, own_redis)
     plain = settings.COORDINATION

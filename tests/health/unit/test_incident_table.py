@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from coordination.alerts.content import Alert, email_body
+from coordination.django_tasks.core.health_facts import RunFacts, ScheduleFacts
 from coordination.health.assessment import assess
 from coordination.health.core.peer_rules import PeerWait
 from coordination.health.facts import (
@@ -21,7 +22,6 @@ from coordination.health.facts import (
 )
 from coordination.health.rules import attempt_problems, schedule_problems
 from coordination.health.rules.hanging_problems import RoundTripWatch
-from coordination.health.rules.schedule_problems import RunFacts, ScheduleFacts
 from coordination.health.types import AffectedObject, Cause, ObserverProgress
 from coordination.queues.core.attempt_history import AttemptHistory, FailedAttempt, exception_in
 from coordination.queues.core.stall_rules import BusyConsumer, QueueStall

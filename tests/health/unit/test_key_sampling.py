@@ -2,8 +2,7 @@
 
 from types import SimpleNamespace
 
-from coordination.health.probes import key_inspection
-from coordination.management import value_locations
+from coordination.health.probes import key_inspection, value_locations
 
 
 def test_only_a_requested_run_reads_many_batches(monkeypatch):

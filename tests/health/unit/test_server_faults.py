@@ -2,8 +2,8 @@
 
 import pytest
 
-from coordination.doctor import failed_probe
 from coordination.health.causes import SERVER_CAUSES
+from coordination.health.doctor import failed_probe
 from coordination.health.types import HealthStatus, Problem
 
 

@@ -13,7 +13,7 @@ from django.db import connection, transaction
 
 from config.servers import binaries
 from coordination import queue
-from coordination.doctor import sequences
+from coordination.health.doctor import sequences
 from tests.support.connections.unconfigured_postgresql import unconfigured  # noqa: F401
 from tests.support.environment import missing
 from tests.support.waiting import until
@@ -31,7 +31,7 @@ settings.configure(
 django.setup()
 from django.core.management import call_command
 from coordination import counter, lock, queue
-from coordination.doctor import database
+from coordination.health.doctor import database
 def warnings():
     probe = database.probe("default", database.roles_of("default"))
     assert probe.answered, probe

@@ -8,8 +8,8 @@ from django.core.management import CommandError, call_command
 
 from coordination import counter
 from coordination.counters.observe.records import CounterRecord
-from coordination.doctor import health_messages
 from coordination.health.api import read_health
+from coordination.health.doctor import health_messages
 from coordination.health.types import Cause
 from coordination.management import observer_standby
 from coordination.management.subcommands.observe import _make_loops

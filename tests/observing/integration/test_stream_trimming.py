@@ -9,9 +9,9 @@ from coordination import counter, lock, queue, registry
 from coordination.counters.core.types import CounterChange, CounterOperation
 from coordination.counters.stores.redis import events as counter_events
 from coordination.counters.stores.redis.store import shard_of
-from coordination.doctor import redis as doctor
 from coordination.exceptions import StoreUnavailable
 from coordination.fencing.stores.redis.store import PREFIXES
+from coordination.health.doctor import redis as doctor
 from coordination.health.rules.server_problems import _describe_store
 from coordination.locks.stores.redis.events import STREAM_KEYS as LOCK_STREAMS
 from coordination.management import trimmed_streams

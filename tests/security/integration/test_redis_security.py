@@ -18,8 +18,8 @@ from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.backends.write_migrate import WriteMigrateCache
 from coordination.caches.backends.write_notify import WriteNotifyCache
 from coordination.connections.redis.sentinel import client as sentinel_client
-from coordination.doctor import redis as redis_probe
 from coordination.exceptions import InvalidArgument, StoreUnavailable
+from coordination.health.doctor import redis as redis_probe
 from coordination.membership import Membership
 from tests.support.connections.certificates import KEY_PASSWORD, MISTAKES, certificates
 from tests.support.connections.deployed_project import connect

@@ -17,8 +17,8 @@ from coordination import counter, queue, tasks
 from coordination.audit.tables import AuditEntry
 from coordination.celery_support import refusals, replays, routing, signatures
 from coordination.celery_support.tables import HandledCall, RejectedCall
-from coordination.checks.signing import check_signing_key, check_signing_on_deploy
 from coordination.exceptions import InvalidArgument
+from coordination.health.checks.signing import check_signing_key, check_signing_on_deploy
 from coordination.health.probes.rejection_inspection import RejectionInspection
 from coordination.locks.stores.tables import LockAnswer
 from coordination.runtime import clock

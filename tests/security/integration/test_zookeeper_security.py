@@ -17,15 +17,15 @@ from kazoo.security import OPEN_ACL_UNSAFE, make_digest_acl_credential
 
 from config.servers.ports import free_port
 from coordination import counter, lock, registry
-from coordination.checks import check_store_clients, check_store_files
 from coordination.connections.zookeeper.existing_nodes import apply_acl
 from coordination.connections.zookeeper.requests import Exists
 from coordination.connections.zookeeper.security import ZooKeeperConnector
 from coordination.connections.zookeeper.store import ZooKeeperStore
 from coordination.consensus.core.types import Register
 from coordination.consensus.stores.zookeeper.store import ZooKeeperRegisters
-from coordination.doctor import zookeeper_rabbitmq
 from coordination.exceptions import StoreUnavailable
+from coordination.health.checks import check_store_clients, check_store_files
+from coordination.health.doctor import zookeeper_rabbitmq
 from coordination.kernel.settings.zookeeper import ZooKeeperSecurity
 from coordination.membership import Membership
 from tests.support.connections.certificates import MISTAKES, certificates

@@ -5,7 +5,7 @@ import sys
 import pytest
 from cryptography.exceptions import UnsupportedAlgorithm
 
-from coordination.checks.encryption import check_cipher
+from coordination.health.checks.encryption import check_cipher
 from coordination.kernel.settings.parser import SettingsError, parse_settings
 from tests.support.security.key_rotation import KEYS
 

@@ -7,11 +7,11 @@ import pytest
 from celery import Celery
 
 from coordination.celery_support import application, routing
-from coordination.checks.libraries import (
+from coordination.connections.celery import compat as celery_compat
+from coordination.health.checks.libraries import (
     check_beat_versions,
     check_broker_client,
 )
-from coordination.connections.celery import compat as celery_compat
 from coordination.workers.beat import SharedScheduler
 from tests.support.connections.own_redis import own_redis
 from tests.support.dashboard.workers import known

@@ -5,8 +5,8 @@ import pytest
 from django.db import connection
 
 from coordination import conf
-from coordination.doctor import ProbeFinding, processes
 from coordination.health.api import read_health, reset_health
+from coordination.health.doctor import ProbeFinding, processes
 from coordination.health.types import Cause
 from coordination.workers.heartbeats.stores import postgresql
 from coordination.workers.heartbeats.types import ProcessKind

@@ -13,8 +13,8 @@ from coordination.consensus.stores.zookeeper.store import ZooKeeperRegisters
 from coordination.counters.stores.zookeeper.capacity_holds import ZooKeeperCounterHolds
 from coordination.counters.stores.zookeeper.events import ZooKeeperCounterEvents
 from coordination.counters.stores.zookeeper.store import ZooKeeperCounterStore
-from coordination.doctor import zookeeper_rabbitmq
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+from coordination.health.doctor import zookeeper_rabbitmq
 from coordination.membership.core.types import Member
 from coordination.membership.stores.zookeeper.store import ZooKeeperMemberStore
 from tests.support.connections.own_zookeeper import OwnZooKeeper

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from coordination import counter, lock, registry
-from coordination.doctor import zookeeper_rabbitmq
 from coordination.exceptions import CoordinationError, StoreUnavailable
+from coordination.health.doctor import zookeeper_rabbitmq
 from coordination.membership.stores.backends import member_store
 from coordination.runtime import clock, deadlines
 from tests.support.connections.own_zookeeper import OwnZooKeeper

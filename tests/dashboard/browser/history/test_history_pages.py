@@ -9,8 +9,8 @@ from django.utils import timezone
 from playwright.sync_api import expect
 
 from coordination.connections.django_db import database
-from coordination.history.buckets import BucketId, Primitive, roll_up, round_down
-from coordination.history.sampler import save_statements
+from coordination.health.charts.buckets import BucketId, Primitive, roll_up, round_down
+from coordination.health.charts.sampler import save_statements
 from tests.support.dashboard.browser.looks import take
 from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.history import record_history, record_incident, record_intervention

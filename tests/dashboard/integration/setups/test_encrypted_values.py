@@ -6,7 +6,7 @@ import pytest
 from django.db import transaction
 
 from coordination import queue
-from coordination.management import value_locations
+from coordination.health.probes import value_locations
 from dashboard.format.links import message_url, queue_url
 from tests.support.celery_outbox.in_process import shop, states, sweep
 from tests.support.dashboard.screens import REASON, ada

@@ -8,8 +8,8 @@ from coordination.celery_outbox.operator import recent_runs, rollups, waiting_ta
 from coordination.celery_outbox.operator.databases import now_us
 from coordination.celery_outbox.tables import CeleryMessage, CeleryRollup
 from coordination.health.api import read_health, reset_health
+from coordination.health.charts.sampler import HistorySampler
 from coordination.health.types import Cause
-from coordination.history.sampler import HistorySampler
 from dashboard.format.timestamps import now_ms
 from dashboard.history.charts import read_charts
 from dashboard.overview import work_queries

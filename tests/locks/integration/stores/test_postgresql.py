@@ -10,7 +10,7 @@ from django.db import connections, transaction
 from pytest_django import Settings
 
 from config.servers import Servers
-from coordination import checks, lock
+from coordination import lock
 from coordination.connections.postgresql import pool
 from coordination.exceptions import (
     InvalidArgument,
@@ -19,6 +19,7 @@ from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
 )
+from coordination.health import checks
 from coordination.locks.core.types import Granted
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.postgresql.store import PostgresLocks

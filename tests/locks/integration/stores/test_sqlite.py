@@ -14,9 +14,10 @@ import pytest
 from django.db import connections, transaction
 from pytest_django import DjangoDbBlocker, Settings
 
-from coordination import checks, lock, multilock
+from coordination import lock, multilock
 from coordination.connections.sqlite.sidecar import Sidecar, network_filesystem
 from coordination.exceptions import NotOwner, NotSupportedByStore, StoreUnavailable
+from coordination.health import checks
 from coordination.locks.stores.sqlite.store import SqliteLocks
 from tests.support.deadlines import SHORT_S, within
 from tests.support.locks.contenders import all_served, child, holding, kill, waiting

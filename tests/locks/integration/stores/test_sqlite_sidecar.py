@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 from django.db import connections
 
-from coordination import checks, counter, lock, queue, registry
+from coordination import counter, lock, queue, registry
 from coordination.exceptions import NotSupportedByStore
+from coordination.health import checks
 from coordination.locks.stores.backends import lock_store
 from coordination.migrations._format_10.lock_file import merge_old_file
 from tests.support.locks.lock_stores import SQLITE, sqlite_locks

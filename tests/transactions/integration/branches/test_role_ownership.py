@@ -8,7 +8,7 @@ from django.core.management import call_command
 from django.db import connections
 
 from coordination import distributed_transaction, participant
-from coordination.doctor import transactions as transactions_probe
+from coordination.health.doctor import transactions as transactions_probe
 from coordination.transactions.execution import worker
 from coordination.transactions.participants import registry
 from coordination.transactions.stores.tables import Branch

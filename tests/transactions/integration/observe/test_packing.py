@@ -6,8 +6,8 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.db import connection, transaction
 
-from coordination.history import sources
-from coordination.history.buckets import collect
+from coordination.health.charts import sources
+from coordination.health.charts.buckets import collect
 from coordination.models import Event, Transaction, TransactionRecord, Violation
 from coordination.observing.event_log import EventLog
 from coordination.observing.rebuild import rebuild

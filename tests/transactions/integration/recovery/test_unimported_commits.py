@@ -11,9 +11,9 @@ from django.core.management import CommandError, call_command
 
 from coordination import InvalidArgument, OutcomeUnknown, StoreUnavailable, conf
 from coordination.audit.tables import AuditEntry
-from coordination.doctor import health_messages
 from coordination.health import thresholds
 from coordination.health.api import read_health, reset_health
+from coordination.health.doctor import health_messages
 from coordination.health.types import Cause
 from coordination.kernel.transaction_ids import make_gid
 from coordination.metrics import queries as metrics

@@ -58,6 +58,6 @@ def throttle_logins(settings: MutableMapping[str, Any]) -> None:
     if settings.keys().isdisjoint({"AXES_LOCKOUT_TEMPLATE", "AXES_LOCKOUT_URL"}):
         defaults["AXES_LOCKOUT_CALLABLE"] = f"{dashboard}.web.lockout.locked_out"
     if not any(name.startswith("AXES_IPWARE_") for name in settings):
-        defaults["AXES_CLIENT_IP_CALLABLE"] = "coordination.admin_base.access.client_address"
+        defaults["AXES_CLIENT_IP_CALLABLE"] = "coordination.base.admin.access.client_address"
     for name, value in defaults.items():
         settings.setdefault(name, value)

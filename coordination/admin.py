@@ -1,7 +1,7 @@
 """Imports every primitive's ModelAdmin, so that Django's admin discovers them."""
 
-from coordination.admin_base.audit_admin import AuditEntryAdmin
-from coordination.admin_base.failure_admin import FailureAdmin
+from coordination.base.admin.audit_admin import AuditEntryAdmin
+from coordination.base.admin.failure_admin import FailureAdmin
 from coordination.caches.admin import CacheRecordAdmin
 from coordination.celery_outbox.operator.admin import CeleryTaskAdmin
 from coordination.counters.admin import CounterRecordAdmin

@@ -85,11 +85,11 @@ class CoordinationConfig(AppConfig):
 
 def _set_up_celery() -> None:
     """Connect to Celery now if the project uses it, and to any app that it creates later."""
-    from coordination.celery_support.usage import is_celery_in_use
+    from coordination.base.celery_api.usage import is_celery_in_use
     from coordination.connections.celery import patches as celery_patches
 
     if is_celery_in_use():
-        from coordination.celery_support import application
+        from coordination.base.celery_api import application
 
         _connect_celery_signals()
         application.install()
@@ -102,7 +102,7 @@ def _set_up_celery() -> None:
 
 def adopt_celery_app(app: Any) -> None:
     """Connect Concord to a new Celery app. Celery calls this function as a fixup."""
-    from coordination.celery_support import application
+    from coordination.base.celery_api import application
 
     _connect_celery_signals()
     application.adopt_if_current(app)

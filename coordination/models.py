@@ -4,6 +4,11 @@ from typing import TYPE_CHECKING
 
 from coordination.alerts.tables import AlertDelivery
 from coordination.audit.tables import AuditEntry, AuditHead
+from coordination.base.celery_api.tables import HandledCall, RejectedCall
+from coordination.base.observer.format_table import StorageFormat
+from coordination.base.observer.losses.tables import LossReport, StoreMark
+from coordination.base.observer.records import Total, Verdict, Violation
+from coordination.base.observer.tables import Cursor, Event, EventBatchTable, EventRowTable
 from coordination.caches.observe.records import CacheBucket, CacheRecord
 from coordination.caches.stores.tables import CacheDeadLetter, CacheRemoval, CacheWatermark
 from coordination.celery_outbox.tables import (
@@ -13,7 +18,6 @@ from coordination.celery_outbox.tables import (
     CeleryRollup,
     CeleryWorker,
 )
-from coordination.celery_support.tables import HandledCall, RejectedCall
 from coordination.consensus.stores.tables import AcceptorCell, ConsensusSeat, RegisterRow
 from coordination.counters.observe.records import CounterRecord, CounterWatch
 from coordination.counters.stores.tables import (
@@ -38,10 +42,6 @@ from coordination.locks.observe.records import (
     LockWatch,
 )
 from coordination.locks.stores.tables import LockAnswer, LockClaim, LockFloor, LockRow
-from coordination.observing.format_table import StorageFormat
-from coordination.observing.losses.tables import LossReport, StoreMark
-from coordination.observing.records import Total, Verdict, Violation
-from coordination.observing.tables import Cursor, Event, EventBatchTable, EventRowTable
 from coordination.queues.bulk.tables import QueueSweep
 from coordination.queues.inbox.tables import InboxRecord
 from coordination.queues.observe.records import (

@@ -17,7 +17,7 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
-from coordination.admin_base.windows import up_to_cap
+from coordination.base.admin.windows import up_to_cap
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db.database import in_transaction, is_postgresql
 from coordination.connections.django_db.own_atomic import OwnAtomic

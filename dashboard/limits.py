@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from coordination.admin_base import windows
+from coordination.base.admin import windows
 
 # Pages and queries.
 PAGE_ROWS: Final = 50

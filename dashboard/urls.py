@@ -5,8 +5,8 @@ from __future__ import annotations
 from django.urls import URLPattern, path
 from django.views.generic import RedirectView
 
-from coordination.admin_base.outage_page import with_outage_page
-from coordination.admin_base.page_routes import as_page_route
+from coordination.base.admin.outage_page import with_outage_page
+from coordination.base.admin.page_routes import as_page_route
 
 from .caches import urls as cache_urls
 from .celery_tasks import urls as celery_task_urls

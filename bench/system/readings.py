@@ -64,7 +64,7 @@ def redis_bytes() -> int:
 
 def has_viewer() -> bool:
     """Return whether the observer still works at the pace of an open dashboard."""
-    from coordination.observing.idle.viewers import HAS_VIEWER
+    from coordination.base.observer.idle.viewers import HAS_VIEWER
 
     return bool(_query(f"SELECT {HAS_VIEWER}")[0][0])
 

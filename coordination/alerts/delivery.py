@@ -19,9 +19,9 @@ from coordination.alerts import mail, repository, webhook
 from coordination.alerts.content import Alert
 from coordination.alerts.errors import AlertNotSent
 from coordination.alerts.repository import AlertClaim
+from coordination.base.observer.polling_loop import PollIntervals, run_loop
 from coordination.connections.django_db.lifecycle import return_pooled_connections
 from coordination.health.types import Cause, HealthStatus, Problem
-from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.runtime import clock
 from coordination.runtime.retry import pause_ms
 from coordination.runtime.threads import start_thread

@@ -6,13 +6,13 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.operator_actions import (
+from coordination.audit.actions import Action
+from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionMessage,
     AdminAction,
     operator_action,
 )
-from coordination.audit.actions import Action
 from coordination.caches import operations
 from coordination.caches.observe.records import CacheRecord
 from coordination.translatable import Text, join_sentences

@@ -4,9 +4,9 @@ from django.contrib import admin
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.columns import AdminColumns
-from coordination.admin_base.durations import exact_duration
-from coordination.admin_base.health_column import HealthColumnAdmin
+from coordination.base.admin.columns import AdminColumns
+from coordination.base.admin.durations import exact_duration
+from coordination.base.admin.health_column import HealthColumnAdmin
 from coordination.caches.observe.records import CacheRecord
 
 CACHE = AdminColumns(

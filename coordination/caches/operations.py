@@ -11,10 +11,10 @@ from typing import Any, Final
 from django.conf import settings
 from django.core.cache import caches
 
-from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
 from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
+from coordination.base.admin.reasons import require_actor, require_reason
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.backends.write_migrate import WriteMigrateCache

@@ -15,6 +15,7 @@ from typing import Any, Final
 from celery import current_app
 
 from coordination import conf
+from coordination.base.celery_api import application
 from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import payloads, stored_calls, stored_failures
 from coordination.celery_outbox.core.repeats import IS_UNDECIDED, Retained
@@ -23,7 +24,6 @@ from coordination.celery_outbox.outgoing import OWN_STRATEGY_HEADER
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, has_state
 from coordination.celery_outbox.stored_calls import StoredCall
 from coordination.celery_outbox.stored_failures import StoredFailure
-from coordination.celery_support import application
 from coordination.connections.celery import results as celery_results
 from coordination.exceptions import DecryptionFailed
 from coordination.security import encryption

@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from celery import current_app
 
+from coordination.base.celery_api import application
 from coordination.celery_outbox import hidden_arguments
 from coordination.celery_outbox.hidden_arguments import CanvasCall
 from coordination.celery_outbox.outgoing import (
@@ -14,7 +15,6 @@ from coordination.celery_outbox.outgoing import (
     PARAMETERS_HEADER,
     SUBSTITUTES_HEADER,
 )
-from coordination.celery_support import application
 from coordination.connections.celery import calls as celery_calls
 from coordination.connections.celery import task_locks as celery_task_locks
 from coordination.connections.celery.messages import EncodedMessage

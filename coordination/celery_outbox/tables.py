@@ -3,7 +3,7 @@
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
-from coordination.columns import ExactTextField
+from coordination.base.columns import ExactTextField
 
 
 class CeleryMessage(models.Model):

@@ -19,7 +19,7 @@ from coordination.runtime import isolated_run
 _WRAPPERS: Final = (
     *("coordination.connections.database_bans", "coordination.connections.isolation_patches"),
     *("coordination.connections.django_db.", "coordination.connections.psycopg_patches"),
-    *("coordination.fencing_versions_base.", "coordination.versions."),
+    *("coordination.base.guarded_models.", "coordination.versions."),
     *("coordination.transactions.block.", "coordination.runtime.patches."),
 )
 """The modules through which the project's own queries pass."""

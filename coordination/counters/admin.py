@@ -8,14 +8,14 @@ from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.columns import AdminColumns
-from coordination.admin_base.health_column import HealthColumnAdmin
-from coordination.admin_base.model_admins import (
-    StatusFilter,
-)
-from coordination.admin_base.operator_actions import ActionAttempt, ActionInputError
 from coordination.audit.actions import Action
 from coordination.audit.results import ActionResult
+from coordination.base.admin.columns import AdminColumns
+from coordination.base.admin.health_column import HealthColumnAdmin
+from coordination.base.admin.model_admins import (
+    StatusFilter,
+)
+from coordination.base.admin.operator_actions import ActionAttempt, ActionInputError
 from coordination.counters.observe.record_lookups import STORED_STATE, total_writes
 from coordination.counters.observe.records import CounterRecord
 

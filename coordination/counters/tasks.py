@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
-from coordination.celery_support.json_tasks import json_task
+from coordination.base.celery_api.json_tasks import json_task
 from coordination.counters.api import counter
 from coordination.counters.client.validation import SAVED
 from coordination.exceptions import InvalidArgument

@@ -9,12 +9,12 @@ from functools import partial
 from typing import Final
 
 from coordination import runtime
+from coordination.base.observer.polling_loop import PollIntervals, run_loop
 from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks import batched_results, results
 from coordination.django_tasks.database_retry import persist
 from coordination.django_tasks.follow_ups.group_finisher import GroupFinisher
 from coordination.django_tasks.watcher import TaskWatcher
-from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.runtime.shared_calls import SharedCalls
 from coordination.runtime.shutdown import background_thread
 

@@ -14,7 +14,7 @@ from django.db.models.fields.json import KT
 from django.db.models.functions import Cast, Now
 from django.utils.translation import gettext_lazy as _
 
-from coordination.columns import ExactTextField
+from coordination.base.columns import ExactTextField
 from coordination.django_tasks.core.free_runs import FREE_RUNS, FreeRun, count
 from coordination.queues.core.resent_ids import resent
 from coordination.runtime.datetimes import for_database

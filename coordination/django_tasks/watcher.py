@@ -12,11 +12,11 @@ from functools import partial
 from typing import Final
 
 from coordination import runtime
+from coordination.base.observer.polling_loop import PollIntervals, run_loop
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
 from coordination.django_tasks import progress, stop_requests
 from coordination.django_tasks.core.stop_rules import PendingStop, StopAction, stop_action
 from coordination.django_tasks.errors import TaskCancelled, TaskInterrupted
-from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.queues.client import exactly_once
 from coordination.queues.client.attempt import HandlerAttempt, Report
 from coordination.runtime import clock

@@ -11,19 +11,19 @@ from django.db.models import Model, QuerySet
 from django.http import HttpRequest
 from django.utils.crypto import salted_hmac
 
-from coordination.exceptions import ConflictError
-from coordination.fencing.client import lost_update_check
-from coordination.fencing.client.cascade_deletes import cascading
-from coordination.fencing.model import FencedModel
-from coordination.fencing.tokens import TOKEN_MAX, UNFENCED
-from coordination.fencing_versions_base.displayed_state_field import (
+from coordination.base.guarded_models.displayed_state_field import (
     CONFLICT,
     conflict_message,
     extend_fieldsets,
     extend_form,
 )
-from coordination.fencing_versions_base.last_login_form import LastLoginFormMixin
-from coordination.fencing_versions_base.user_saves import LAST_LOGIN
+from coordination.base.guarded_models.last_login_form import LastLoginFormMixin
+from coordination.base.guarded_models.user_saves import LAST_LOGIN
+from coordination.exceptions import ConflictError
+from coordination.fencing.client import lost_update_check
+from coordination.fencing.client.cascade_deletes import cascading
+from coordination.fencing.model import FencedModel
+from coordination.fencing.tokens import TOKEN_MAX, UNFENCED
 
 DIGEST_FIELD = "concord_shown"
 """The name of the hidden form field that holds a digest of the row's values as displayed.

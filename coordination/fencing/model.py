@@ -9,6 +9,14 @@ from django.core import checks
 from django.db import models, router
 from django.db.models.signals import class_prepared
 
+from coordination.base.guarded_models import column_snapshots, last_read_state, user_saves
+from coordination.base.guarded_models.managers import guard_managers, unguarded_managers
+from coordination.base.guarded_models.model import GuardedModel
+from coordination.base.guarded_models.model_introspection import (
+    Assignment,
+    has_column,
+    unfiltered,
+)
 from coordination.connections.django_db.atomic_blocks import guarded_save
 from coordination.connections.django_db.deadlines import atomic_with_deadline
 from coordination.connections.thread_pools import run_in_orm_thread
@@ -19,14 +27,6 @@ from coordination.fencing.client.stale_write_reports import report_stale_writes
 from coordination.fencing.queryset import FencedManager, FencedQuerySet
 from coordination.fencing.tokens import REMEDY, UNFENCED, Fence, Token, Way, validate_token
 from coordination.fencing.versioned import FencedVersionedQuerySet
-from coordination.fencing_versions_base import column_snapshots, last_read_state, user_saves
-from coordination.fencing_versions_base.managers import guard_managers, unguarded_managers
-from coordination.fencing_versions_base.model import GuardedModel
-from coordination.fencing_versions_base.model_introspection import (
-    Assignment,
-    has_column,
-    unfiltered,
-)
 
 
 class FencedModel(GuardedModel):

@@ -9,9 +9,9 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations.operations.base import Operation, OperationCategory
 from django.db.migrations.state import ProjectState
 
+from coordination.base.guarded_models.model_introspection import table_of
 from coordination.fencing.client.token_check import FIELD
 from coordination.fencing.client.trigger_errors import SQLSTATE
-from coordination.fencing_versions_base.model_introspection import table_of
 
 FUNCTION = f"""
 CREATE OR REPLACE FUNCTION concord_refuse_stale_token() RETURNS trigger LANGUAGE plpgsql AS $$

@@ -10,6 +10,9 @@ from typing import Any, Literal, Self
 from django.db import models
 from django.db.models.utils import resolve_callables
 
+from coordination.base.guarded_models.async_writes import awaits_writes
+from coordination.base.guarded_models.model_introspection import table_of
+from coordination.base.guarded_models.user_saves import is_user
 from coordination.connections.django_db.deadlines import (
     atomic_with_deadline,
     claim_inner_atomic,
@@ -22,9 +25,6 @@ from coordination.fencing.client.cascade_deletes import cascade_token, cascading
 from coordination.fencing.client.stale_write_reports import report_stale_writes
 from coordination.fencing.client.token_check import FIELD, claim
 from coordination.fencing.tokens import UNFENCED, Token, Way, validate_token
-from coordination.fencing_versions_base.async_writes import awaits_writes
-from coordination.fencing_versions_base.model_introspection import table_of
-from coordination.fencing_versions_base.user_saves import is_user
 from coordination.kernel.iterables import list_of
 
 

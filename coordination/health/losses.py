@@ -10,10 +10,10 @@ from operator import itemgetter
 from typing import Any, Final
 
 from coordination import conf
-from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
 from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
+from coordination.base.admin.reasons import require_actor, require_reason
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import InvalidArgument

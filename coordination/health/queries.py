@@ -12,6 +12,8 @@ from typing import Any, Final
 
 from django.conf import settings as django_settings
 
+from coordination.base.observer.cursors import FEED_CURSOR
+from coordination.base.observer.event_import.repository import UNIMPORTED_MAX
 from coordination.connections.django_db.lost_sessions import STATEMENT_MARK
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
@@ -24,8 +26,6 @@ from coordination.health.rules.catalog import QUERY_RULES
 from coordination.health.sql import sql_ago, sql_ms
 from coordination.health.types import AffectedObject, Cause, ObserverProgress, ProblemKey
 from coordination.kernel.settings.values import Settings
-from coordination.observing.cursors import FEED_CURSOR
-from coordination.observing.event_import.repository import UNIMPORTED_MAX
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.transactions.core.types import SKIPPED_REASON
 from coordination.transactions.endings.queries import LATE_ABORT_MS

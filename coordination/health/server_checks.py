@@ -14,7 +14,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from coordination import conf
-from coordination.celery_support import application
+from coordination.base.celery_api import application
 from coordination.connections import visits
 from coordination.connections.backend_settings import cache_aliases, task_entries
 from coordination.connections.postgresql.pool import PostgreSQLPool

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from coordination.base.observer.pipeline import LoopRole, ObserverLoop
 from coordination.connections.postgresql.pool import Row
 from coordination.health import broker_losses
 from coordination.health.api import read_health
@@ -19,7 +20,6 @@ from coordination.health.server_checks import DEADLINE_MS, database_pool
 from coordination.health.sql import sql_ago
 from coordination.health.thresholds import CATCH_UP_MS
 from coordination.health.types import Cause, Health, Problem, ProblemKey
-from coordination.observing.pipeline import LoopRole, ObserverLoop
 from coordination.runtime import clock
 from coordination.runtime.wakeup import Wakeup
 from coordination.workers.heartbeats.types import SILENT_MS

@@ -4,13 +4,13 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.operator_actions import (
+from coordination.audit.actions import Action
+from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionMessage,
     AdminAction,
     operator_action,
 )
-from coordination.audit.actions import Action
 from coordination.locks import operations
 from coordination.locks.operations import GRACE_S, ExpectedLockState
 

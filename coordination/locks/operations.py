@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from django.utils.translation import gettext as _
 
 from coordination import registry
-from coordination.admin_base.error_messages import NOTHING_DONE
-from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import RunningIntervention, intervention, system_user
 from coordination.audit.results import ONE_CHANGE, ActionCounts
+from coordination.base.admin.error_messages import NOTHING_DONE
+from coordination.base.admin.reasons import require_actor, require_reason
 from coordination.exceptions import InvalidArgument, NotOwner, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.reprs import short_repr
 from coordination.locks.api import lock

@@ -9,7 +9,7 @@ from coordination import conf, registry
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
 from coordination.audit.results import ActionCounts
-from coordination.celery_support import signatures
+from coordination.base.celery_api import signatures
 from coordination.exceptions import InvalidArgument, NotOwner
 from coordination.kernel import durations, names
 from coordination.kernel.reprs import short_repr

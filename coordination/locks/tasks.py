@@ -1,7 +1,7 @@
 """The Celery tasks for locks. Their names are stable, they use JSON, and each is safe to retry."""
 
 from coordination.audit.actions import Action
-from coordination.celery_support.json_tasks import json_task
+from coordination.base.celery_api.json_tasks import json_task
 from coordination.locks import task_handlers
 from coordination.locks.continuations.runner import run_granted
 

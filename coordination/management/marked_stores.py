@@ -7,18 +7,18 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from coordination import conf, registry
-from coordination.connections.backend_settings import cache_aliases
-from coordination.connections.sqlite.django_file import DjangoFile
-from coordination.kernel.settings.values import RABBITMQ, REDIS, ZOOKEEPER, StoreSettings
-from coordination.locks.stores.sqlite.sidecar import sidecar_of
-from coordination.observing.losses import marks
-from coordination.observing.losses.monitor import (
+from coordination.base.observer.losses import marks
+from coordination.base.observer.losses.monitor import (
     MarkedStore,
     database_address,
     store_address,
     url_address,
 )
-from coordination.observing.losses.reports import VERDICTS, cache_subject, database_subject
+from coordination.base.observer.losses.reports import VERDICTS, cache_subject, database_subject
+from coordination.connections.backend_settings import cache_aliases
+from coordination.connections.sqlite.django_file import DjangoFile
+from coordination.kernel.settings.values import RABBITMQ, REDIS, ZOOKEEPER, StoreSettings
+from coordination.locks.stores.sqlite.sidecar import sidecar_of
 
 if TYPE_CHECKING:
     from coordination.caches.backends.coherent import CoherentCache

@@ -8,10 +8,15 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
-from coordination.observing.cursors import CursorMoved
-from coordination.observing.idle.resting_loops import OngoingRest, RestingLoops
-from coordination.observing.pipeline import INTERVALS, LoopRole, ObserverLoop
-from coordination.observing.polling_loop import OUTAGE_ERRORS, PollIntervals, run_loop, run_poller
+from coordination.base.observer.cursors import CursorMoved
+from coordination.base.observer.idle.resting_loops import OngoingRest, RestingLoops
+from coordination.base.observer.pipeline import INTERVALS, LoopRole, ObserverLoop
+from coordination.base.observer.polling_loop import (
+    OUTAGE_ERRORS,
+    PollIntervals,
+    run_loop,
+    run_poller,
+)
 from coordination.runtime import clock
 
 VIEWED_INTERVALS = INTERVALS | {

@@ -11,20 +11,20 @@ from typing import Final
 
 from django.core.management.base import CommandError
 
-from coordination.connections.django_db import database
-from coordination.connections.shared_connections import shared_connections
-from coordination.management.observer_pacing import make_threads
-from coordination.observing.idle.resting_loops import RestingLoops
-from coordination.observing.pipeline import ObserverLoop
-from coordination.observing.poller import Poller
-from coordination.observing.polling_loop import OUTAGE_ERRORS
-from coordination.observing.stored_format import (
+from coordination.base.observer.idle.resting_loops import RestingLoops
+from coordination.base.observer.pipeline import ObserverLoop
+from coordination.base.observer.poller import Poller
+from coordination.base.observer.polling_loop import OUTAGE_ERRORS
+from coordination.base.observer.stored_format import (
     NOTICE_S,
     READABLE_FORMAT,
     STANDBY_CURSOR,
     STORED_FORMAT,
 )
-from coordination.observing.work_share import LIVE_OBSERVERS, WorkShare
+from coordination.base.observer.work_share import LIVE_OBSERVERS, WorkShare
+from coordination.connections.django_db import database
+from coordination.connections.shared_connections import shared_connections
+from coordination.management.observer_pacing import make_threads
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)

@@ -4,7 +4,7 @@ import json
 from typing import Any
 
 from coordination import conf, registry
-from coordination.observing.feed import stream_key
+from coordination.base.observer.feed import stream_key
 from coordination.queues import history_reencryption as queues
 from coordination.security.clear_errors import hide_all
 from coordination.security.column_scan import EncryptedColumn, Row

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from coordination import conf, registry
+from coordination.base.observer import feed
+from coordination.base.observer.trimming.policy import StreamGroup
+from coordination.base.observer.trimming.trimmer import StoreStreams, StreamTrimmer
 from coordination.counters.core.types import RETRY_TTL_MS
 from coordination.counters.stores.redis import events as counters
 from coordination.fencing.stores.redis import store as fenced
 from coordination.locks.stores.redis import events as locks
-from coordination.observing import feed
-from coordination.observing.trimming.policy import StreamGroup
-from coordination.observing.trimming.trimmer import StoreStreams, StreamTrimmer
 from coordination.queues.stores.redis import events as queues
 from coordination.versions.stores.redis import store as optimistic
 

@@ -18,6 +18,8 @@ from prometheus_client.core import (
     SummaryMetricFamily,
 )
 
+from coordination.base.observer.metric_totals import EVENTS_PREFIX
+from coordination.base.observer.verdict_state import VerdictState
 from coordination.health.types import Cause, Health, HealthStatus
 from coordination.metrics.queries import (
     CacheMetrics,
@@ -26,8 +28,6 @@ from coordination.metrics.queries import (
     QueueMetrics,
     VerdictMetrics,
 )
-from coordination.observing.metric_totals import EVENTS_PREFIX
-from coordination.observing.verdict_state import VerdictState
 from coordination.transactions.observe.rollups import WINDOWS_MS
 from coordination.transactions.observe.writer import TOTALS
 from coordination.workers.heartbeats.types import ProcessStatus

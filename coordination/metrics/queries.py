@@ -13,14 +13,14 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from coordination import conf
+from coordination.base.observer import metric_totals
+from coordination.base.observer.cursors import FEED_CURSOR
+from coordination.base.observer.verdict_state import VerdictState
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError
 from coordination.health.api import read_health, unfinished_commits
 from coordination.health.types import Health
-from coordination.observing import metric_totals
-from coordination.observing.cursors import FEED_CURSOR
-from coordination.observing.verdict_state import VerdictState
 from coordination.transactions.diagnostics.stuck_transactions import IS_STUCK
 from coordination.workers.heartbeats.stores.backends import get_heartbeat_store
 from coordination.workers.heartbeats.types import LastHeartbeat, ProcessKind, ProcessStatus

@@ -3,7 +3,7 @@
 from django.db import models
 from django.db.models.functions import Now
 
-from coordination.columns import ExactTextField, UniqueTextConstraint
+from coordination.base.columns import ExactTextField, UniqueTextConstraint
 from coordination.migrations._existing import CreateWhereMissing
 from coordination.migrations._recorded import RecordedMigration
 

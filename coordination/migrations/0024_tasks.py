@@ -2,7 +2,7 @@
 
 from django.db import migrations, models
 
-from coordination.columns import ExactTextField
+from coordination.base.columns import ExactTextField
 from coordination.migrations._recorded import RecordedMigration
 
 

@@ -5,7 +5,7 @@ The new columns have defaults in the database, because running processes do not 
 
 from django.db import migrations, models
 
-from coordination.columns import ExactTextField
+from coordination.base.columns import ExactTextField
 from coordination.migrations._functions import ReplaceFunctions
 from coordination.migrations._indexes import AddIndexOnline
 from coordination.migrations._online import OnlineMigration

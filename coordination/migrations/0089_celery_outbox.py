@@ -2,7 +2,7 @@
 
 from django.db import models
 
-from coordination.columns import ExactTextField
+from coordination.base.columns import ExactTextField
 from coordination.migrations._existing import AddFieldWhereMissing, CreateWhereMissing
 from coordination.migrations._functions import ReplaceFunctions
 from coordination.migrations._online import OnlineMigration

@@ -2,7 +2,7 @@
 
 from django.db import models
 
-from coordination.columns import ExactTextField
+from coordination.base.columns import ExactTextField
 from coordination.migrations._existing import CreateWhereMissing
 from coordination.migrations._online import OnlineMigration
 from coordination.migrations._postgresql import CopyGrants, RunPostgreSQL

@@ -6,7 +6,7 @@ from django.apps.registry import Apps
 from django.db import models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
-from coordination.columns import ExactTextField
+from coordination.base.columns import ExactTextField
 from coordination.migrations._existing import AddFieldWhereMissing
 from coordination.migrations._indexes import AddPostgreSQLIndex
 from coordination.migrations._online import OnlineMigration

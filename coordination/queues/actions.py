@@ -9,8 +9,10 @@ from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
-from coordination.admin_base.error_messages import describe_error
-from coordination.admin_base.operator_actions import (
+from coordination.audit.actions import Action
+from coordination.audit.results import ActionResult
+from coordination.base.admin.error_messages import describe_error
+from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionInputError,
     ActionMessage,
@@ -19,8 +21,6 @@ from coordination.admin_base.operator_actions import (
     operator_action,
     posted_number,
 )
-from coordination.audit.actions import Action
-from coordination.audit.results import ActionResult
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.queues import operations
 from coordination.queues.bulk.steps import STEP_SIZE

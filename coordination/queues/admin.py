@@ -10,16 +10,16 @@ from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.columns import AdminColumns, display_value
-from coordination.admin_base.health_column import HealthColumnAdmin
-from coordination.admin_base.model_admins import (
+from coordination.audit.actions import Action
+from coordination.audit.results import ActionResult
+from coordination.base.admin.columns import AdminColumns, display_value
+from coordination.base.admin.health_column import HealthColumnAdmin
+from coordination.base.admin.model_admins import (
     InterventionAdmin,
     ReadOnlyAdmin,
     StatusFilter,
 )
-from coordination.admin_base.operator_actions import ActionAttempt
-from coordination.audit.actions import Action
-from coordination.audit.results import ActionResult
+from coordination.base.admin.operator_actions import ActionAttempt
 from coordination.queues.bulk.tables import QueueSweep
 from coordination.queues.observe.records import QueueRecord
 from coordination.translatable import Text

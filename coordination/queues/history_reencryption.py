@@ -9,12 +9,12 @@ from typing import Any, Final
 from django.db import connections
 
 from coordination import conf, registry
+from coordination.base.observer.event_import.streams import entry_checksum
 from coordination.connections.django_db import database
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import NotSupportedByStore
-from coordination.observing.event_import.streams import entry_checksum
 from coordination.queues.core.events import CHECKSUM
 from coordination.queues.observe.records import MessageRecord
 from coordination.queues.stores.backends import queue_store

@@ -8,14 +8,14 @@ from dataclasses import replace
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
-from coordination.admin_base.operator_actions import (
+from coordination.audit.actions import Action
+from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionInputError,
     ActionMessage,
     AdminAction,
     operator_action,
 )
-from coordination.audit.actions import Action
 from coordination.queues import operations
 from coordination.queues.actions import queue_ref
 from coordination.queues.operations import QueueRef

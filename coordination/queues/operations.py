@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from coordination import conf
-from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import RunningIntervention, intervention
 from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
+from coordination.base.admin.reasons import require_actor, require_reason
 from coordination.connections.django_db.deadlines import translate_timeouts
 from coordination.connections.django_db.errors import DatabaseOutcomeUnknown, DatabaseUnavailable
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable

@@ -14,8 +14,8 @@ from typing import Final
 
 from django.core import signing
 
-from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.results import ActionCounts
+from coordination.base.admin.reasons import require_actor, require_reason
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.queues import operations
 from coordination.queues.bulk.auditing import bulk_counts, bulk_problem, queue_intervention

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from coordination import conf
-from coordination.celery_support.json_tasks import json_task
+from coordination.base.celery_api.json_tasks import json_task
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel.iterables import list_of
 from coordination.kernel.reprs import short_repr

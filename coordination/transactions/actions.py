@@ -6,7 +6,8 @@ from django.utils.text import format_lazy
 from django.utils.translation import get_language, ngettext_lazy
 from django.utils.translation import gettext_lazy as _
 
-from coordination.admin_base.operator_actions import (
+from coordination.audit.actions import Action
+from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionInputError,
     ActionMessage,
@@ -14,7 +15,6 @@ from coordination.admin_base.operator_actions import (
     operator_action,
     posted_number,
 )
-from coordination.audit.actions import Action
 from coordination.transactions import operations
 from coordination.transactions.diagnostics.remaining_work import RemainingWork, RemainingWorkCheck
 from coordination.transactions.recovery import manual_steps, uncertain_pivots

@@ -15,13 +15,13 @@ from django.utils.translation import get_language, ngettext_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
-from coordination.admin_base.columns import AdminColumns
-from coordination.admin_base.model_admins import (
+from coordination.audit.permissions import VIEW_DASHBOARD
+from coordination.base.admin.columns import AdminColumns
+from coordination.base.admin.model_admins import (
     InterventionAdmin,
     ReadOnlyAdmin,
     StatusFilter,
 )
-from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.exceptions import StoreUnavailable
 from coordination.security.hidden_values import SecretFinder
 from coordination.security.redaction import shown_as

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
-from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import RunningIntervention, intervention
 from coordination.audit.results import ONE_CHANGE, ActionCounts
+from coordination.base.admin.reasons import require_actor, require_reason
 from coordination.connections.django_db import atomic_blocks, database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable

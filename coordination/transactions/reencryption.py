@@ -7,9 +7,9 @@ from typing import Any
 from django.db import connections
 
 from coordination import conf
+from coordination.base.observer.records import Violation
 from coordination.connections.django_db import database
 from coordination.kernel.transaction_ids import parse_branch_gid
-from coordination.observing.records import Violation
 from coordination.runtime import clock
 from coordination.security.clear_errors import hide, hide_all
 from coordination.security.column_scan import EncryptedColumn, Row

@@ -6,7 +6,7 @@ from typing import Any
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
 from coordination.audit.results import ActionCounts
-from coordination.celery_support import callers, signatures
+from coordination.base.celery_api import callers, signatures
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.exceptions import InvalidArgument, NotPermitted
 from coordination.kernel import typed_values

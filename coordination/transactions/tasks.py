@@ -6,13 +6,13 @@ from typing import Any
 
 from celery import current_app
 
-from coordination.celery_support.json_tasks import (
+from coordination.base.celery_api.json_tasks import (
     SIGNED_ID,
     call_for_response,
     internal_task,
     json_task,
 )
-from coordination.celery_support.worker_jobs import run_job
+from coordination.base.celery_api.worker_jobs import run_job
 from coordination.transactions import spans, task_handlers
 from coordination.transactions.core.types import Phase
 from coordination.transactions.execution import peer_reports, worker

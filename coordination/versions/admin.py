@@ -17,8 +17,8 @@ from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils import timezone
 from django.utils.translation import gettext
 
+from coordination.base.guarded_models.displayed_state_field import extend_fieldsets, extend_form
 from coordination.exceptions import ConflictError
-from coordination.fencing_versions_base.displayed_state_field import extend_fieldsets, extend_form
 from coordination.versions.forms import VERSION_FIELD, VersionedFormMixin
 
 

@@ -5,8 +5,8 @@ from typing import Any
 from django.db import models
 from django.db.models.query_utils import DeferredAttribute
 
+from coordination.base.guarded_models import column_snapshots, last_read_state
 from coordination.exceptions import ConflictError
-from coordination.fencing_versions_base import column_snapshots, last_read_state
 
 
 class SubmittedVersion(int):

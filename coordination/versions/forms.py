@@ -11,15 +11,15 @@ from django.db.models import QuerySet
 from django.forms.formsets import DELETION_FIELD_NAME
 from django.http import HttpResponse
 
-from coordination.exceptions import ConflictError
-from coordination.fencing_versions_base.displayed_state_field import (
+from coordination.base.guarded_models.displayed_state_field import (
     CONFLICT,
     DisplayedStateField,
     conflict_message,
     extend_form,
 )
-from coordination.fencing_versions_base.last_login_form import LastLoginFormMixin
-from coordination.fencing_versions_base.last_read_state import is_versioned
+from coordination.base.guarded_models.last_login_form import LastLoginFormMixin
+from coordination.base.guarded_models.last_read_state import is_versioned
+from coordination.exceptions import ConflictError
 from coordination.versions.client.version_check import FIELD
 
 VERSION_FIELD = "concord_version"

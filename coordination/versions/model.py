@@ -9,17 +9,17 @@ from django.core import checks
 from django.db import models, router
 from django.db.models.signals import class_prepared
 
-from coordination.connections.django_db.atomic_blocks import guarded_save
-from coordination.connections.django_db.deadlines import atomic_with_deadline
-from coordination.exceptions import ConflictError
-from coordination.fencing_versions_base import column_snapshots, last_read_state, user_saves
-from coordination.fencing_versions_base.managers import guard_managers, unguarded_managers
-from coordination.fencing_versions_base.model import GuardedModel
-from coordination.fencing_versions_base.model_introspection import (
+from coordination.base.guarded_models import column_snapshots, last_read_state, user_saves
+from coordination.base.guarded_models.managers import guard_managers, unguarded_managers
+from coordination.base.guarded_models.model import GuardedModel
+from coordination.base.guarded_models.model_introspection import (
     Assignment,
     has_column,
     unfiltered,
 )
+from coordination.connections.django_db.atomic_blocks import guarded_save
+from coordination.connections.django_db.deadlines import atomic_with_deadline
+from coordination.exceptions import ConflictError
 from coordination.kernel.reprs import short_repr
 from coordination.optional_packages import UnusablePackage
 from coordination.versions.client import uncommitted_versions, version_check

@@ -9,14 +9,14 @@ from typing import Any, Self
 from django.db import models
 from django.db.models import F, QuerySet
 
+from coordination.base.guarded_models.async_writes import awaits_writes
+from coordination.base.guarded_models.model_introspection import has_column, table_of
 from coordination.connections.django_db.deadlines import (
     atomic_with_deadline,
     claim_inner_atomic,
     translate_timeouts,
 )
 from coordination.exceptions import InvalidArgument
-from coordination.fencing_versions_base.async_writes import awaits_writes
-from coordination.fencing_versions_base.model_introspection import has_column, table_of
 from coordination.kernel.iterables import list_of
 from coordination.versions.client import uncommitted_versions
 from coordination.versions.client.version_check import FIELD, bump

@@ -6,8 +6,8 @@ from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 
+from coordination.base.guarded_models.last_read_state import is_versioned
 from coordination.exceptions import ConflictError
-from coordination.fencing_versions_base.last_read_state import is_versioned
 from coordination.optional_packages import REST_FRAMEWORK
 from coordination.versions.client.version_check import FIELD
 from coordination.versions.fields import SubmittedVersion, VersionField

@@ -20,7 +20,7 @@ from celery.exceptions import OperationalError
 from celery.utils.time import maybe_make_aware
 
 from coordination import conf
-from coordination.celery_support import sending
+from coordination.base.celery_api import sending
 from coordination.connections.celery import compat as celery_compat
 from coordination.counters.api import counter
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable

@@ -7,9 +7,9 @@ from functools import cache, partial
 from django.http import HttpRequest
 from django.utils.translation import gettext as _
 
-from coordination.admin_base.operator_actions import ActionAttempt
-from coordination.admin_base.task_actions import TaskSelection, audit_name, posted_task_ids
 from coordination.audit.actions import Action
+from coordination.base.admin.operator_actions import ActionAttempt
+from coordination.base.admin.task_actions import TaskSelection, audit_name, posted_task_ids
 from coordination.celery_outbox.operator import actions
 from coordination.celery_outbox.operator.interventions import AUDIT_OBJECT
 from coordination.celery_outbox.operator.listing import eligible_rows, to_selection

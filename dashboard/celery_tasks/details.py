@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
-from coordination.admin_base.history_pages import HistoryCursor, HistoryPage, cut_page
+from coordination.base.admin.history_pages import HistoryCursor, HistoryPage, cut_page
 from coordination.celery_outbox.core.states import DISCARDABLE, REPAIRABLE, WITH_ERROR, CeleryState
 from coordination.celery_outbox.operator.arguments import (
     CallArguments,

@@ -13,8 +13,8 @@ from django.db.models.functions import Coalesce
 from django.utils.text import Truncator
 from django.utils.translation import gettext as _
 
-from coordination.admin_base.task_search import TaskSearchResult
-from coordination.admin_base.windows import Coverage, RowWindow
+from coordination.base.admin.task_search import TaskSearchResult
+from coordination.base.admin.windows import Coverage, RowWindow
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.operator import listing
 from coordination.celery_outbox.operator.databases import DatabaseResults, in_each

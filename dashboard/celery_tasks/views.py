@@ -7,8 +7,8 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_safe
 
 from coordination import conf
-from coordination.admin_base.history_pages import HistoryCursor
-from coordination.admin_base.outage_page import OtherDatabaseUnreadable
+from coordination.base.admin.history_pages import HistoryCursor
+from coordination.base.admin.outage_page import OtherDatabaseUnreadable
 from coordination.celery_outbox.core.states import REPAIRABLE, WITH_ERROR
 from coordination.celery_outbox.operator.arguments import read_arguments, undecoded_type
 from coordination.celery_outbox.operator.explanations import SECRETS_DELETED

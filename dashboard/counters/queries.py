@@ -24,7 +24,7 @@ from django.db.models.expressions import BaseExpression
 from django.db.models.fields.json import KT
 from django.db.models.functions import Concat
 
-from coordination.admin_base.history_pages import HistoryCursor, HistoryPage, cut_page
+from coordination.base.admin.history_pages import HistoryCursor, HistoryPage, cut_page
 from coordination.counters.observe.record_lookups import STORED_STATE, total_writes
 from coordination.counters.observe.records import CounterRecord
 

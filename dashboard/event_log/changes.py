@@ -20,11 +20,11 @@ from django.db import connections
 
 from coordination import conf
 from coordination.audit.tables import AuditEntry
+from coordination.base.observer.cursors import FEED_CURSOR
 from coordination.connections.django_db.deadlines import custom_deadline
 from coordination.health.charts.sampler import TIME_CURSOR
 from coordination.health.queries import OBSERVER, parse_observer
 from coordination.kernel.timestamps import from_us
-from coordination.observing.cursors import FEED_CURSOR
 
 from .. import limits
 from ..database import QueryTimeoutError, is_table_unreadable, query_timeout

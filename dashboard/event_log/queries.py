@@ -12,16 +12,16 @@ from typing import Final
 
 from django.db import connections
 
-from coordination.connections.django_db.database import Statement
-from coordination.kernel.events import StoreEvent
-from coordination.models import Cursor
-from coordination.observing.cursors import FEED_CURSOR
-from coordination.observing.storage.named_events import parse_histories, with_batches
-from coordination.observing.storage.reading import (
+from coordination.base.observer.cursors import FEED_CURSOR
+from coordination.base.observer.storage.named_events import parse_histories, with_batches
+from coordination.base.observer.storage.reading import (
     EVENTS_BETWEEN,
     NEWEST_SEQ,
     parse_events,
 )
+from coordination.connections.django_db.database import Statement
+from coordination.kernel.events import StoreEvent
+from coordination.models import Cursor
 
 from ..database import records_alias
 from ..format.timestamps import epoch_ms

@@ -16,10 +16,10 @@ from contextlib import suppress
 from typing import Protocol
 from weakref import WeakKeyDictionary
 
+from coordination.base.observer.idle import viewers
 from coordination.connections.django_db.errors import UNREACHABLE, StatementError
 from coordination.connections.shared_connections import close_idle
 from coordination.exceptions import CoordinationError
-from coordination.observing.idle import viewers
 from coordination.runtime.clock import monotonic
 
 from ..database import records_alias

@@ -8,7 +8,7 @@ from django.contrib.auth import BACKEND_SESSION_KEY, SESSION_KEY, load_backend
 from django.contrib.auth.backends import ModelBackend
 from django.urls import URLPattern
 
-from coordination.admin_base.outage_page import with_outage_page
+from coordination.base.admin.outage_page import with_outage_page
 from coordination.runtime.clock import monotonic
 
 from ..kept_connections import kept_connections

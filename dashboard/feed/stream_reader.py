@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from coordination import conf, registry
-from coordination.observing.feed import stream_key
+from coordination.base.observer.feed import stream_key
 
 from ..database import query_timeout
 from ..event_log import queries as event_queries

@@ -4,8 +4,8 @@ from typing import Final
 
 from django.contrib import messages
 
-from coordination.admin_base.audit_labels import RESULT_LABELS
 from coordination.audit.actions import EntryStatus
+from coordination.base.admin.audit_labels import RESULT_LABELS
 from coordination.translatable import Text
 
 # status → (icon, hue)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from django.utils.translation import gettext as _
 
-from coordination.admin_base.durations import duration as duration  # noqa: PLC0414 - re-exported
-from coordination.admin_base.durations import span as span  # noqa: PLC0414 - re-exported
+from coordination.base.admin.durations import duration as duration  # noqa: PLC0414 - re-exported
+from coordination.base.admin.durations import span as span  # noqa: PLC0414 - re-exported
 from coordination.kernel.timestamps import nearest_datetime
 
 

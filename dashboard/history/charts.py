@@ -13,6 +13,7 @@ import threading
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from coordination.base.observer.tables import Cursor
 from coordination.health.charts.buckets import (
     BUCKET_S,
     MEASUREMENTS,
@@ -24,7 +25,6 @@ from coordination.health.charts.buckets import (
 from coordination.health.charts.records import HistoryBucket
 from coordination.health.charts.sampler import TIME_CURSOR
 from coordination.health.charts.series import SPAN_MAX_S, ChartGrid, choose_grid, compute_series
-from coordination.observing.tables import Cursor
 from coordination.runtime.clock import monotonic
 
 from ..database import aggregate_each, count_of, query_timeout

@@ -9,8 +9,8 @@ from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from coordination.admin_base.operator_actions import ActionAttempt, ActionMessage, operator_action
 from coordination.audit.actions import Action
+from coordination.base.admin.operator_actions import ActionAttempt, ActionMessage, operator_action
 from coordination.health.abandoned.history import MOVE_ID_PREFIX
 from coordination.health.losses import acknowledge_loss, read_losses, read_moves
 from coordination.health.object_names import name_in

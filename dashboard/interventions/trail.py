@@ -6,14 +6,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from coordination.admin_base.audit_trail import (
+from coordination.base.admin.audit_trail import (
     TRAIL_PARAMETER,
     TRAIL_RESULT_LABELS,
     UNCHANGED,
     TrailSubject,
     read_trail,
 )
-from coordination.admin_base.history_pages import HistoryCursor, page_links
+from coordination.base.admin.history_pages import HistoryCursor, page_links
 from coordination.translatable import Text
 
 from ..database import QueryTimeoutError, has_records, query_timeout

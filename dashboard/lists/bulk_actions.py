@@ -10,9 +10,9 @@ from typing import Final
 from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
-from coordination.admin_base import result_messages
 from coordination.audit.actions import EntryStatus
 from coordination.audit.results import ActionResult
+from coordination.base.admin import result_messages
 from coordination.exceptions import CoordinationError
 from coordination.runtime.clock import monotonic
 from coordination.translatable import Text

@@ -14,7 +14,7 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext_lazy as _
 
-from coordination.admin_base.windows import WINDOW_KEY, Coverage
+from coordination.base.admin.windows import WINDOW_KEY, Coverage
 
 from ..format.timestamps import epoch_ms
 from .filters import FilterGrammar, FilterTerm, RowFilter

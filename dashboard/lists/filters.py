@@ -20,8 +20,8 @@ from typing import Final, Protocol
 from django.utils import translation
 from django.utils.translation import gettext as _
 
-from coordination.admin_base.task_search import ARGUMENTS_KEY, TextCondition
-from coordination.admin_base.windows import WINDOW_KEY, RowWindow
+from coordination.base.admin.task_search import ARGUMENTS_KEY, TextCondition
+from coordination.base.admin.windows import WINDOW_KEY, RowWindow
 from coordination.translatable import Text
 
 from ..format import timestamps

@@ -14,7 +14,7 @@ from typing import Any, Final
 from django.core.exceptions import ValidationError
 from django.db.models import QuerySet
 
-from coordination.admin_base.windows import Coverage, RowWindow
+from coordination.base.admin.windows import Coverage, RowWindow
 
 from ..database import query_timeout
 from ..limits import COUNT_MAX

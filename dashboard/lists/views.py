@@ -22,7 +22,7 @@ from django.http import (
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods
 
-from coordination.admin_base.windows import Coverage, RowWindow
+from coordination.base.admin.windows import Coverage, RowWindow
 from coordination.runtime.clock import monotonic
 from coordination.translatable import Text
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from django.db.models import Q, QuerySet
 
-from coordination.admin_base.windows import Coverage
+from coordination.base.admin.windows import Coverage
 
 from .filters import FilterTerm, RowFilter
 from .globs import is_literal

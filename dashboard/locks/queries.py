@@ -27,7 +27,7 @@ from django.db.models import (
 from django.db.models.expressions import BaseExpression
 from django.db.models.functions import Collate
 
-from coordination.admin_base.history_pages import HistoryCursor, HistoryPage, cut_page, rows_below
+from coordination.base.admin.history_pages import HistoryCursor, HistoryPage, cut_page, rows_below
 from coordination.locks.observe.record_lookups import IN_USE_OR_VIOLATED, has_name
 from coordination.locks.observe.records import LockGrant, LockRecord, LockRefusal
 

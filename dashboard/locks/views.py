@@ -13,10 +13,10 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
-from coordination.admin_base.history_pages import HistoryCursor
-from coordination.admin_base.operator_actions import ActionAttempt, ActionInputError
 from coordination.audit.actions import Action, EntryStatus
 from coordination.audit.results import ActionResult
+from coordination.base.admin.history_pages import HistoryCursor
+from coordination.base.admin.operator_actions import ActionAttempt, ActionInputError
 from coordination.locks import actions
 from coordination.locks.operations import GRACE_S
 

@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from coordination import conf
-from coordination.admin_base.windows import up_to_cap
+from coordination.base.admin.windows import up_to_cap
 from coordination.celery_outbox.core.states import AWAITING_OPERATOR
 from coordination.celery_outbox.operator.samples import by_due
 from coordination.connections.django_db.deadlines import statement_deadline

@@ -10,9 +10,9 @@ from django.http import HttpRequest, HttpResponse
 from django.urls import NoReverseMatch
 from django.utils.translation import gettext as _
 
-from coordination.admin_base.operator_actions import ActionAttempt
-from coordination.admin_base.reveal import audited_reveal
 from coordination.audit.actions import Action
+from coordination.base.admin.operator_actions import ActionAttempt
+from coordination.base.admin.reveal import audited_reveal
 from coordination.exceptions import CoordinationError
 from coordination.kernel.text_sanitizer import unstorable_reason
 from coordination.security.redaction import redact, revealed

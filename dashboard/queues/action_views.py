@@ -13,15 +13,15 @@ from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST
 
-from coordination.admin_base.error_messages import states_no_effect
-from coordination.admin_base.operator_actions import (
+from coordination.audit.actions import Action
+from coordination.audit.results import ActionResult
+from coordination.base.admin.error_messages import states_no_effect
+from coordination.base.admin.operator_actions import (
     ActionAttempt,
     confirmation_text,
 )
-from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
-from coordination.admin_base.windows import RowWindow
-from coordination.audit.actions import Action
-from coordination.audit.results import ActionResult
+from coordination.base.admin.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
+from coordination.base.admin.windows import RowWindow
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.queues import actions, operations
 from coordination.queues.bulk.tables import BulkAction

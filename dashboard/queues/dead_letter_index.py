@@ -18,7 +18,7 @@ from django.utils.crypto import salted_hmac
 from django.utils.translation import get_language
 
 from coordination import conf
-from coordination.admin_base.windows import RowWindow
+from coordination.base.admin.windows import RowWindow
 from coordination.django_tasks.message_tasks import (
     MessageTask,
     find_tasks,

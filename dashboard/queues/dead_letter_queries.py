@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from django.utils.translation import gettext as _
 
-from coordination.admin_base.windows import WINDOW_KEY, Coverage, RowWindow
+from coordination.base.admin.windows import WINDOW_KEY, Coverage, RowWindow
 from coordination.queues import operations
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.core.types import Capability

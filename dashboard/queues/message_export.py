@@ -16,7 +16,7 @@ from django.utils.text import slugify
 from django.utils.translation import gettext as _
 
 from coordination import conf
-from coordination.admin_base.reveal import audited_reveal
+from coordination.base.admin.reveal import audited_reveal
 from coordination.exceptions import InvalidArgument
 from coordination.queues.core.types import MessageState, PeekedMessage
 from coordination.queues.selection import Selection, export

@@ -11,8 +11,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
-from coordination.admin_base.operator_actions import ActionAttempt
 from coordination.audit.actions import Action
+from coordination.base.admin.operator_actions import ActionAttempt
 from coordination.django_tasks.message_tasks import MessageTask, find_tasks, task_in_body
 from coordination.exceptions import CoordinationError
 from coordination.queues import operations

@@ -15,7 +15,7 @@ from django.db.models import Q, QuerySet
 from django.db.models.functions import Length
 from django.utils.translation import gettext as _
 
-from coordination.admin_base.windows import RowWindow
+from coordination.base.admin.windows import RowWindow
 from coordination.caches.observe.records import CacheRecord
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.exceptions import CoordinationError

@@ -12,7 +12,7 @@ from django.http import HttpRequest, HttpResponse, HttpResponseRedirect, JsonRes
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from coordination.admin_base.windows import WINDOW_KEY, RowWindow
+from coordination.base.admin.windows import WINDOW_KEY, RowWindow
 from coordination.health.api import uses_celery_outbox
 
 from ..celery_tasks.message_list import list_page

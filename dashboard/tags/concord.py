@@ -10,8 +10,8 @@ from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString, mark_safe
 
 from coordination import conf
-from coordination.admin_base.history_pages import page_links
-from coordination.admin_base.reveal import reveal_refusal
+from coordination.base.admin.history_pages import page_links
+from coordination.base.admin.reveal import reveal_refusal
 from coordination.health.object_names import name_in
 from coordination.transactions.core.block_wording import in_block_terms
 from coordination.translatable import Text

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from django.http import HttpRequest
 
-from coordination.admin_base.operator_actions import ActionAttempt
-from coordination.admin_base.task_actions import TaskSelection, audit_name, posted_task_ids
 from coordination.audit.actions import Action
+from coordination.base.admin.operator_actions import ActionAttempt
+from coordination.base.admin.task_actions import TaskSelection, audit_name, posted_task_ids
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator import actions
 from coordination.django_tasks.operator.selection import select_tasks, tasks_with_ids

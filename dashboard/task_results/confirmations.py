@@ -9,10 +9,10 @@ from django.db import DatabaseError
 from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
-from coordination.admin_base.operator_actions import ActionAttempt, ActionInputError, OperatorAction
-from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
-from coordination.admin_base.task_actions import TaskChange, TaskSelection
 from coordination.audit.actions import Action
+from coordination.base.admin.operator_actions import ActionAttempt, ActionInputError, OperatorAction
+from coordination.base.admin.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
+from coordination.base.admin.task_actions import TaskChange, TaskSelection
 from coordination.connections.django_db.deadlines import statement_deadlines
 
 from ..database import QueryTimeoutError, query_timeout

@@ -10,7 +10,7 @@ from functools import partial
 from django.db.models import Q
 from django.utils.translation import gettext as _
 
-from coordination.admin_base.windows import Coverage
+from coordination.base.admin.windows import Coverage
 from coordination.django_tasks.operator.scopes import TaskScope
 from coordination.django_tasks.operator.task_filter import TaskFilter
 from coordination.runtime.datetimes import instants

@@ -8,11 +8,11 @@ from typing import Any, Final
 from django.utils.functional import lazy
 from django.utils.translation import gettext_lazy as _
 
-from coordination.observing.guarantee_checks.comparisons import (
+from coordination.base.observer.guarantee_checks.comparisons import (
     Comparison,
     saved_comparisons,
 )
-from coordination.observing.guarantee_checks.slow_passes import saved_slow_passes
+from coordination.base.observer.guarantee_checks.slow_passes import saved_slow_passes
 from coordination.security.redaction import redact_text
 from coordination.translatable import Text
 

@@ -14,8 +14,8 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.observing.records import Verdict, Violation
-from coordination.observing.verdict_state import VerdictState
+from coordination.base.observer.records import Verdict, Violation
+from coordination.base.observer.verdict_state import VerdictState
 from coordination.security.redaction import redact_record
 from coordination.translatable import Text
 

@@ -17,17 +17,17 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_POST
 
-from coordination.admin_base import result_messages
-from coordination.admin_base.access import refusal_cause, request_origin
-from coordination.admin_base.operator_actions import (
+from coordination.audit.actions import Action
+from coordination.audit.results import ActionResult
+from coordination.base.admin import result_messages
+from coordination.base.admin.access import refusal_cause, request_origin
+from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionInputError,
     OperatorAction,
     confirmation_text,
 )
-from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
-from coordination.audit.actions import Action
-from coordination.audit.results import ActionResult
+from coordination.base.admin.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.exceptions import CoordinationError
 from coordination.translatable import Text
 

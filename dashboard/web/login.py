@@ -14,7 +14,7 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.debug import sensitive_post_parameters
 
 from coordination import conf
-from coordination.admin_base.site_login import (
+from coordination.base.admin.site_login import (
     find_login_url,
     find_page,
     is_dashboard_form,

@@ -11,9 +11,9 @@ from django.http import HttpRequest, HttpResponse
 from django.urls import URLPattern
 from django.utils.functional import lazy
 
-from coordination.admin_base.interrupted_actions import ActionInterruption, form_page, leave_notice
-from coordination.admin_base.page_routes import lead_back
-from coordination.admin_base.site_login import find_login_url
+from coordination.base.admin.interrupted_actions import ActionInterruption, form_page, leave_notice
+from coordination.base.admin.page_routes import lead_back
+from coordination.base.admin.site_login import find_login_url
 
 from ..package import reverse_page, route_name
 from .rendering import render_template

@@ -14,10 +14,10 @@ from django.http import HttpRequest, HttpResponseBase
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.cache import never_cache
 
-from coordination.admin_base.access import missing_permission, refusal_cause
-from coordination.admin_base.interrupted_actions import deliver_notice
 from coordination.audit.actions import Action
 from coordination.audit.permissions import VIEW_DASHBOARD, VIEW_OUTSIDE_ADMIN, may_view
+from coordination.base.admin.access import missing_permission, refusal_cause
+from coordination.base.admin.interrupted_actions import deliver_notice
 from coordination.connections.django_db import tenants
 from coordination.translatable import Text
 

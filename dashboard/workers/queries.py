@@ -9,11 +9,11 @@ from celery import current_app
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
+from coordination.base.celery_api.backlog import backlog
+from coordination.base.celery_api.routing import can_reach_workers
 from coordination.celery_outbox.operator import databases
 from coordination.celery_outbox.operator.health_queries import OutboxSymptoms
 from coordination.celery_outbox.tables import CeleryWorker
-from coordination.celery_support.backlog import backlog
-from coordination.celery_support.routing import can_reach_workers
 from coordination.exceptions import CoordinationError
 from coordination.health import thresholds
 from coordination.health.api import read_health, uses_celery_outbox

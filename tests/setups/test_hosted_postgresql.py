@@ -9,6 +9,9 @@ from django.core.management import call_command
 from django.db import connection
 
 from coordination import conf
+from coordination.base.observer.losses import marks
+from coordination.base.observer.losses.monitor import ContinuityMonitor
+from coordination.base.observer.losses.tables import LossReport
 from coordination.consensus.api import register
 from coordination.consensus.core.messages import ReadRequest
 from coordination.consensus.core.types import (
@@ -23,9 +26,6 @@ from coordination.consensus.stores.postgresql.store import PostgresRegisters
 from coordination.exceptions import CoordinationError, StoreUnavailable
 from coordination.health.doctor import database as database_probe
 from coordination.management.marked_stores import marked_stores
-from coordination.observing.losses import marks
-from coordination.observing.losses.monitor import ContinuityMonitor
-from coordination.observing.losses.tables import LossReport
 from tests.support.connections.postgresql_pair import pair
 from tests.support.databases import empty, switch_database
 from tests.support.waiting import until

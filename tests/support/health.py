@@ -6,10 +6,10 @@ from datetime import timedelta
 
 from django.db.models.functions import Now
 
+from coordination.base.observer.cursors import FEED_CURSOR
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.tables import Cursor
 from coordination.health.api import reset_health
-from coordination.observing.cursors import FEED_CURSOR
-from coordination.observing.event_log import EventLog
-from coordination.observing.tables import Cursor
 from coordination.workers.heartbeats.types import ProcessKind
 from tests.support.dashboard.workers import forget_workers, tell
 

@@ -1,5 +1,6 @@
 """A snapshot in which every metric has a value."""
 
+from coordination.base.observer.verdict_state import VerdictState
 from coordination.health.types import Cause, Health, HealthStatus, Problem
 from coordination.metrics.queries import (
     CacheMetrics,
@@ -9,7 +10,6 @@ from coordination.metrics.queries import (
     UnfinishedTransactionMetrics,
     VerdictMetrics,
 )
-from coordination.observing.verdict_state import VerdictState
 from coordination.workers.heartbeats.types import ProcessKind, ProcessStatus
 
 PROBLEMS = tuple(

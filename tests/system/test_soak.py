@@ -13,10 +13,10 @@ from django.utils import timezone
 
 from bench.system import readings
 from config.servers.ports import free_port
+from coordination.base.observer.losses.tables import LossReport
+from coordination.base.observer.records import Verdict, Violation
 from coordination.health.api import read_health
 from coordination.health.records import Incident
-from coordination.observing.losses.tables import LossReport
-from coordination.observing.records import Verdict, Violation
 from examples.bank.totals import settled_total
 from tests.support.dashboard.users import ROOT, Web, viewer
 from tests.support.dashboard.workers import forget_workers

@@ -13,14 +13,14 @@ from django.db import connections
 from django.db.models import QuerySet
 from django.db.models.functions import Now
 
+from coordination.base.observer.database_jobs import DatabaseJob
+from coordination.base.observer.polling_loop import DueWork
 from coordination.caches.stores.tables import CacheRemoval
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.connections.django_db.replicas import is_replica
 from coordination.exceptions import CoordinationError
-from coordination.observing.database_jobs import DatabaseJob
-from coordination.observing.polling_loop import DueWork
 from coordination.runtime import clock
 
 if TYPE_CHECKING:

@@ -15,6 +15,7 @@ from django.core.cache import caches
 from django.db import DatabaseError
 
 from coordination import conf
+from coordination.base.observer.losses.reports import Loss
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import balance
@@ -24,7 +25,6 @@ from coordination.caches.observe.journal_audit import audit_journal
 from coordination.caches.stores.redis.staleness_reports import ReportStore
 from coordination.caches.stores.redis.write_back.store import JournalValueStore
 from coordination.exceptions import StoreUnavailable
-from coordination.observing.losses.reports import Loss
 
 
 @dataclass(frozen=True, slots=True)

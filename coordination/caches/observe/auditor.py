@@ -18,6 +18,28 @@ from datetime import datetime, timedelta
 from typing import Any, Final, Protocol
 
 from coordination import failpoints
+from coordination.base.observer.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
+from coordination.base.observer.guarantee_checks.comparisons import Comparison, resume_comparisons
+from coordination.base.observer.guarantee_checks.queries import (
+    CREATE_CURSOR,
+    READ_EVIDENCE,
+    READ_POSITIONS,
+    flag_violated_records,
+    is_within,
+)
+from coordination.base.observer.guarantee_checks.verdicts import (
+    IDLE_PASS_S,
+    is_settled,
+    save_verdict,
+)
+from coordination.base.observer.guarantee_checks.violations import (
+    ORDINAL_MAX,
+    ViolationRow,
+    save_violations,
+)
+from coordination.base.observer.idle.rest import Rest
+from coordination.base.observer.losses.reports import Loss, cache_subject, record_loss
+from coordination.base.observer.verdict_state import VerdictState
 from coordination.caches.core.staleness_check import (
     COUNTER_FIELDS,
     CacheFinding,
@@ -30,24 +52,6 @@ from coordination.caches.core.staleness_check import (
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError
-from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
-from coordination.observing.guarantee_checks.comparisons import Comparison, resume_comparisons
-from coordination.observing.guarantee_checks.queries import (
-    CREATE_CURSOR,
-    READ_EVIDENCE,
-    READ_POSITIONS,
-    flag_violated_records,
-    is_within,
-)
-from coordination.observing.guarantee_checks.verdicts import IDLE_PASS_S, is_settled, save_verdict
-from coordination.observing.guarantee_checks.violations import (
-    ORDINAL_MAX,
-    ViolationRow,
-    save_violations,
-)
-from coordination.observing.idle.rest import Rest
-from coordination.observing.losses.reports import Loss, cache_subject, record_loss
-from coordination.observing.verdict_state import VerdictState
 
 logger = logging.getLogger(__name__)
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from coordination.base.observer.guarantee_checks.replay import ReplayResult
 from coordination.caches.core.staleness_check import COUNTER_FIELDS, check_balance, diff_reports
 from coordination.caches.observe.auditor import AuditTarget
 from coordination.exceptions import CoordinationError
-from coordination.observing.guarantee_checks.replay import ReplayResult
 
 
 def check_cache_reports(caches: Sequence[AuditTarget]) -> ReplayResult:

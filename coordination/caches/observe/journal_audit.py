@@ -9,6 +9,13 @@ from typing import Any
 
 from django.db.models.functions import Now
 
+from coordination.base.observer.losses.reports import (
+    VERDICTS,
+    Loss,
+    LossKind,
+    cache_subject,
+    database_subject,
+)
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import add_up, dead_letters, read_journal, read_watermarks
 from coordination.caches.client.write_back.database_reads import database_reads
@@ -16,13 +23,6 @@ from coordination.caches.core import journal_check
 from coordination.caches.core.journal_check import JournalState
 from coordination.caches.observe.projection import OBJECT
 from coordination.kernel.timestamps import from_us
-from coordination.observing.losses.reports import (
-    VERDICTS,
-    Loss,
-    LossKind,
-    cache_subject,
-    database_subject,
-)
 
 
 def audit_journal(

@@ -4,8 +4,8 @@
 auditor.
 """
 
+from coordination.base.observer.pipeline import LoopRole, ObserverLoop, ObserverPipeline
 from coordination.caches.observe.projection import CacheProjection
-from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline
 
 
 def _make_loops(using: str) -> list[ObserverLoop]:

@@ -10,12 +10,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from coordination import conf
+from coordination.base.observer.projections import RecordKeys
 from coordination.connections import sqlstates
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementError
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.text_sanitizer import note_text, storable
-from coordination.observing.projections import RecordKeys
 
 OBJECT: Final = "cache"
 _ATTEMPTS: Final = 5

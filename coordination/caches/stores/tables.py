@@ -11,7 +11,7 @@ from typing import Any
 from django.db import models
 from django.db.models.functions import Now
 
-from coordination.columns import ExactTextField, UniqueTextConstraint
+from coordination.base.columns import ExactTextField, UniqueTextConstraint
 from coordination.security.encryption import decrypt_json
 
 

@@ -5,21 +5,21 @@ from typing import Final
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.operator_actions import (
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention
+from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionMessage,
     AdminAction,
     operator_action,
 )
-from coordination.admin_base.posted_filter import posted_filter
-from coordination.admin_base.task_actions import (
+from coordination.base.admin.posted_filter import posted_filter
+from coordination.base.admin.task_actions import (
     TaskChange,
     audit_name,
     bulk_message,
     posted_task_ids,
 )
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention
 from coordination.celery_outbox.core.states import DISCARDABLE, REPAIRABLE, CeleryState
 from coordination.celery_outbox.operator.databases import in_each
 from coordination.celery_outbox.operator.interventions import change_messages

@@ -14,8 +14,8 @@ from django.utils.text import Truncator
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
-from coordination.admin_base.columns import AdminColumns, display_value, encodable
-from coordination.admin_base.task_admin import BulkTaskAdmin
+from coordination.base.admin.columns import AdminColumns, display_value, encodable
+from coordination.base.admin.task_admin import BulkTaskAdmin
 from coordination.celery_outbox.core.states import REPAIRABLE
 from coordination.celery_outbox.operator.explanations import SECRETS_DELETED, explain
 from coordination.celery_outbox.operator.failures import read_traceback

@@ -7,9 +7,9 @@ from django.contrib import messages
 from django.db.models import QuerySet
 from django.http import HttpRequest
 
-from coordination.admin_base.change_list import WindowedChangeList, requested_window
-from coordination.admin_base.task_search import admin_search_conditions
-from coordination.admin_base.windows import Coverage
+from coordination.base.admin.change_list import WindowedChangeList, requested_window
+from coordination.base.admin.task_search import admin_search_conditions
+from coordination.base.admin.windows import Coverage
 from coordination.celery_outbox.operator.message_filter import CeleryFilter, combined_search
 from coordination.celery_outbox.operator.row_texts import read_texts
 

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from django.db.models import BooleanField, ExpressionWrapper, Q
 
-from coordination.admin_base.task_actions import TASKS_MAX, BulkOutcome
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
+from coordination.base.admin.task_actions import TASKS_MAX, BulkOutcome
 from coordination.celery_outbox import row_changes
 from coordination.celery_outbox.operator.databases import in_each
 from coordination.celery_outbox.tables import CeleryMessage

@@ -9,9 +9,9 @@ from django.db import connections
 from django.db.models import BigIntegerField, BooleanField, Q, QuerySet
 from django.db.models.expressions import RawSQL
 
-from coordination.admin_base import windows
-from coordination.admin_base.task_actions import TASKS_MAX, TaskSelection
-from coordination.admin_base.windows import Coverage, RowWindow, up_to_cap
+from coordination.base.admin import windows
+from coordination.base.admin.task_actions import TASKS_MAX, TaskSelection
+from coordination.base.admin.windows import Coverage, RowWindow, up_to_cap
 from coordination.celery_outbox.core.repeats import IS_REPEATED
 from coordination.celery_outbox.core.states import REPAIRABLE, UNFINISHED, CeleryState
 from coordination.celery_outbox.operator.labels import FILTER_LABELS

@@ -8,7 +8,7 @@ from typing import Any, Final
 from django.db.models import Case, Count, Q, QuerySet, When
 from django.utils.translation import gettext
 
-from coordination.admin_base.task_search import (
+from coordination.base.admin.task_search import (
     ARGUMENTS_MAX,
     BATCH,
     TaskSearch,
@@ -16,7 +16,7 @@ from coordination.admin_base.task_search import (
     TextCondition,
     wanted_ids,
 )
-from coordination.admin_base.windows import Coverage, RowWindow
+from coordination.base.admin.windows import Coverage, RowWindow
 from coordination.celery_outbox.core.states import REPAIRABLE
 from coordination.celery_outbox.operator import listing
 from coordination.celery_outbox.operator.row_texts import VALUE_BYTES_MAX, read_texts, stored_size

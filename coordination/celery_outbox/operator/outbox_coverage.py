@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final
 
 from coordination import conf
+from coordination.base.celery_api import application
 from coordination.celery_outbox import queue_workers
 from coordination.celery_outbox.core import loss_rules
 from coordination.celery_outbox.core.loss_rules import (
@@ -20,7 +21,6 @@ from coordination.celery_outbox.core.loss_rules import (
 )
 from coordination.celery_outbox.operator import sweeper_presence
 from coordination.celery_outbox.sweeper import broker_records, surroundings
-from coordination.celery_support import application
 from coordination.connections.celery import addresses as celery_addresses
 from coordination.connections.celery import markers as celery_markers
 from coordination.connections.celery.broker import Broker

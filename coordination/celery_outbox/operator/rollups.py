@@ -10,13 +10,13 @@ from typing import Final
 from django.db.models import QuerySet
 
 from coordination import conf
+from coordination.base.observer.polling_loop import PollIntervals, run_loop
 from coordination.celery_outbox.core.derived_ids import derive
 from coordination.celery_outbox.core.run_tallies import OUTCOMES, Period, RunTally, by_key
 from coordination.celery_outbox.operator import databases
 from coordination.celery_outbox.operator.ended_runs import EndedRuns, RunGroup, TalliedRuns
 from coordination.celery_outbox.tables import CeleryRollup
 from coordination.connections.django_db.introspection import has_table, writable_aliases
-from coordination.observing.polling_loop import PollIntervals, run_loop
 
 ROLLUP_ROWS: Final = 2_000
 SETTLE_US: Final = 10_000_000

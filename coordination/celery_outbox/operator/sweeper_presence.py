@@ -4,9 +4,9 @@ import threading
 from typing import Final
 
 from coordination import conf
+from coordination.base.observer.polling_loop import PollIntervals, run_loop
 from coordination.celery_outbox import queue_workers
 from coordination.celery_outbox.queue_workers import WorkerSighting
-from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.workers.heartbeats.stores.backends import sends_heartbeats
 
 QUEUE: Final = "concord.sweeper"

@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 from celery import current_app
 from django.db import connections, transaction
 
+from coordination.base.celery_api import application
 from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox import payloads
 from coordination.celery_outbox.core.transitions import MessageEvent
@@ -15,7 +16,6 @@ from coordination.celery_outbox.row_sql import INDEXED_TABLE, allows
 from coordination.celery_outbox.sending import cancellations
 from coordination.celery_outbox.sending.cancellations import CancelledMessage, CancelReason
 from coordination.celery_outbox.signals import task_cancelled
-from coordination.celery_support import application
 from coordination.connections.celery import calls as celery_calls
 from coordination.connections.celery import task_locks as celery_task_locks
 from coordination.connections.celery.calls import DecodedCall

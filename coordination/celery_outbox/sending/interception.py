@@ -16,14 +16,14 @@ from celery import Celery
 from django.db import connections
 
 from coordination import conf
+from coordination.base.celery_api import application, sending
+from coordination.base.celery_api.default_routes import TASK_PREFIX
 from coordination.celery_outbox.core import patterns
 from coordination.celery_outbox.core.row_header import HEADER
 from coordination.celery_outbox.message_runs import current_run
 from coordination.celery_outbox.outgoing import LOCK_KEY_HEADER, OutgoingTask
 from coordination.celery_outbox.sending import autocommit, call_notes, cancellations, transactions
 from coordination.celery_outbox.sending.uncommitted import CalledTask
-from coordination.celery_support import application, sending
-from coordination.celery_support.default_routes import TASK_PREFIX
 from coordination.connections import thread_pools
 from coordination.connections.celery import calls as celery_calls
 from coordination.connections.celery import messages as celery_messages

@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Final, NamedTuple
 
+from coordination.base.celery_api import sending
 from coordination.celery_outbox.core import publish_plans
 from coordination.celery_outbox.core.publish_plans import PublishPlan, SentRecord, UnconfirmedRecord
 from coordination.celery_outbox.core.second_copies import SecondCopy
@@ -19,7 +20,6 @@ from coordination.celery_outbox.outgoing import OutgoingTask, publish_events
 from coordination.celery_outbox.sending import consumers, sent_marks
 from coordination.celery_outbox.sending.consumers import ByQueue
 from coordination.celery_outbox.sending.repository import SavedMessages
-from coordination.celery_support import sending
 from coordination.connections.celery import addresses as celery_addresses
 from coordination.connections.celery import broker as celery_broker
 from coordination.connections.celery import refusals as celery_refusals

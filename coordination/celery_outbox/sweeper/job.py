@@ -5,14 +5,14 @@ import threading
 from typing import Final
 
 from coordination import conf
+from coordination.base.observer.database_jobs import DatabaseJob
+from coordination.base.observer.polling_loop import DueWork, PollIntervals, run_loop
 from coordination.celery_outbox.row_sql import TABLE
 from coordination.celery_outbox.sweeper import due_times, sweep_states
 from coordination.celery_outbox.sweeper.due_times import DueSearch
 from coordination.celery_outbox.sweeper.repository import has_outbox
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.introspection import writable_aliases
-from coordination.observing.database_jobs import DatabaseJob
-from coordination.observing.polling_loop import DueWork, PollIntervals, run_loop
 
 logger = logging.getLogger(__name__)
 

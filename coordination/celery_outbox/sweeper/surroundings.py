@@ -9,6 +9,7 @@ from typing import Any
 
 from celery import current_app
 
+from coordination.base.celery_api import application
 from coordination.celery_outbox import purges, queue_workers
 from coordination.celery_outbox.core import loss_rules
 from coordination.celery_outbox.core.loss_rules import QueueWorker, RecordKind
@@ -17,7 +18,6 @@ from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.sweeper import broker_records, sweep_states
 from coordination.celery_outbox.sweeper.broker_records import BrokerAddresses
 from coordination.celery_outbox.sweeper.repository import DueMessages, has_outbox
-from coordination.celery_support import application
 from coordination.connections.celery import addresses as celery_addresses
 from coordination.connections.celery import consumers as celery_consumers
 from coordination.connections.celery import queues as celery_queues

@@ -10,6 +10,15 @@ from collections.abc import Sequence
 from dataclasses import asdict
 
 from coordination import conf
+from coordination.base.observer.guarantee_checks.audit_pass import AuditPass
+from coordination.base.observer.guarantee_checks.auditor import (
+    PASS_EVENTS_MAX,
+    AuditSpec,
+    HistoryAuditor,
+    PassResult,
+)
+from coordination.base.observer.guarantee_checks.violations import ORDINAL_MAX, ViolationRow
+from coordination.base.observer.storage.reading import read_events
 from coordination.counters.core.events import counter_key, parse_counter_key
 from coordination.counters.observe.checker import CounterAuditCounts, CounterAuditState, check_event
 from coordination.counters.observe.projection import OBJECT
@@ -18,15 +27,6 @@ from coordination.counters.observe.store_comparison import CounterComparer
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import to_us
 from coordination.kernel.violations import Finding
-from coordination.observing.guarantee_checks.audit_pass import AuditPass
-from coordination.observing.guarantee_checks.auditor import (
-    PASS_EVENTS_MAX,
-    AuditSpec,
-    HistoryAuditor,
-    PassResult,
-)
-from coordination.observing.guarantee_checks.violations import ORDINAL_MAX, ViolationRow
-from coordination.observing.storage.reading import read_events
 
 VERDICT = "counter_history"
 AUDIT = "counter-audit"

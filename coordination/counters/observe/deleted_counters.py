@@ -9,6 +9,8 @@ import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from coordination import conf
+from coordination.base.observer.event_import.repository import cursor_name
+from coordination.base.observer.storage.compaction import pruned_cursor
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.orm_isolation import read_committed
@@ -19,8 +21,6 @@ from coordination.counters.observe.projection import OBJECT
 from coordination.counters.stores.tombstones import CounterTombstones, Tombstone
 from coordination.exceptions import CoordinationError
 from coordination.kernel.events import StoreEvent
-from coordination.observing.event_import.repository import cursor_name
-from coordination.observing.storage.compaction import pruned_cursor
 
 logger = logging.getLogger(__name__)
 

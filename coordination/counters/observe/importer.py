@@ -11,6 +11,11 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from coordination import conf
+from coordination.base.observer.committer import EventCommitter
+from coordination.base.observer.event_import.importer import EventImporter
+from coordination.base.observer.event_import.resync import SnapshotResync
+from coordination.base.observer.event_import.streams import ShardBatch
+from coordination.base.observer.work_share import WorkShare
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.counters.core.events import counter_key
@@ -24,11 +29,6 @@ from coordination.counters.stores.event_source import (
     CounterShardKey,
 )
 from coordination.kernel.events import StoreEvent
-from coordination.observing.committer import EventCommitter
-from coordination.observing.event_import.importer import EventImporter
-from coordination.observing.event_import.resync import SnapshotResync
-from coordination.observing.event_import.streams import ShardBatch
-from coordination.observing.work_share import WorkShare
 from coordination.runtime import clock
 
 REMEMBERED_MAX = 200_000

@@ -5,15 +5,15 @@ It updates the dashboard's counter records, and runs the loops that import, audi
 
 from __future__ import annotations
 
+from coordination.base.observer.committer import EventCommitter
+from coordination.base.observer.pipeline import LoopRole, ObserverLoop, ObserverPipeline
+from coordination.base.observer.work_share import WorkShare
 from coordination.counters.observe.auditor import CounterAuditor
 from coordination.counters.observe.importer import CounterImporter
 from coordination.counters.observe.pruner import CounterPruner
 from coordination.counters.observe.store_comparison import CounterComparer
 from coordination.counters.observe.writer import CounterProjection
 from coordination.counters.stores.backends import event_sources, state_readers, unmonitored_stores
-from coordination.observing.committer import EventCommitter
-from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline
-from coordination.observing.work_share import WorkShare
 
 
 def _make_import_loop(committer: EventCommitter, share: WorkShare) -> ObserverLoop:

@@ -10,6 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from coordination import conf
+from coordination.base.observer.event_import.repository import cursor_name
+from coordination.base.observer.polling_loop import JobSequence
+from coordination.base.observer.storage.compaction import HistoryCompactor
 from coordination.connections.django_db import database
 from coordination.counters.observe.auditor import AUDIT
 from coordination.counters.observe.deleted_counters import TombstonePruner, delete_imported_records
@@ -19,9 +22,6 @@ from coordination.counters.stores.event_source import CounterEventSource
 from coordination.counters.stores.sqlite.events import SHARD, SqliteCounterEvents
 from coordination.exceptions import CoordinationError
 from coordination.kernel.events import StoreEvent
-from coordination.observing.event_import.repository import cursor_name
-from coordination.observing.polling_loop import JobSequence
-from coordination.observing.storage.compaction import HistoryCompactor
 
 EVENTS_MAX = 500
 """The maximum number of events that one step deletes from the file of a SQLite store."""

@@ -5,15 +5,15 @@ from __future__ import annotations
 from dataclasses import asdict
 
 from coordination import conf
-from coordination.counters.observe.checker import CounterAuditCounts, CounterAuditState, check_event
-from coordination.counters.observe.projection import OBJECT
-from coordination.counters.observe.recent_op_ids import RecentOpIds
-from coordination.kernel.violations import Finding
-from coordination.observing.guarantee_checks.replay import (
+from coordination.base.observer.guarantee_checks.replay import (
     ReplayResult,
     replay_result,
     retained_events,
 )
+from coordination.counters.observe.checker import CounterAuditCounts, CounterAuditState, check_event
+from coordination.counters.observe.projection import OBJECT
+from coordination.counters.observe.recent_op_ids import RecentOpIds
+from coordination.kernel.violations import Finding
 
 OP_IDS_REMEMBERED = 2_000_000
 

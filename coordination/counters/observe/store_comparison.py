@@ -7,15 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from coordination.base.observer.guarantee_checks.audit_pass import AuditPass
+from coordination.base.observer.guarantee_checks.checker_state import CheckerStateTable
+from coordination.base.observer.guarantee_checks.store_comparer import StoreComparer
 from coordination.counters.core.events import counter_key, parse_counter_key
 from coordination.counters.core.types import CounterReading
 from coordination.counters.observe.checker import CounterAuditState, compare_with_store
 from coordination.counters.stores.event_source import CounterShardKey, CounterStateReader
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.violations import Finding
-from coordination.observing.guarantee_checks.audit_pass import AuditPass
-from coordination.observing.guarantee_checks.checker_state import CheckerStateTable
-from coordination.observing.guarantee_checks.store_comparer import StoreComparer
 
 _UNWRITTEN = CounterReading(0, 0)
 # The record of shard 0 has the time of the whole counter's last change.

@@ -9,13 +9,13 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from coordination.base.observer.projections import RecordKeys
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.query_plans import with_index_lookups
 from coordination.counters.observe import projection
 from coordination.counters.observe.projection import CounterRecordState
 from coordination.kernel.events import StoreEvent
-from coordination.observing.projections import RecordKeys
 
 _COLUMNS: Mapping[str, str] = {
     "key": "text",

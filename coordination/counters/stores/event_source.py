@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
+from coordination.base.observer.event_import import streams
 from coordination.counters.core.types import CounterReading
-from coordination.observing.event_import import streams
 
 
 class CounterShardKey(NamedTuple):

@@ -11,6 +11,8 @@ from django.db.models import Count, OuterRef, Q, QuerySet, Subquery
 from django.utils import timezone
 
 from coordination import conf
+from coordination.base.observer.database_jobs import DatabaseJob
+from coordination.base.observer.polling_loop import DueWork
 from coordination.connections.database_errors import is_outage
 from coordination.connections.django_db.introspection import has_table, writable_aliases
 from coordination.connections.django_db.replicas import is_replica
@@ -20,8 +22,6 @@ from coordination.django_tasks.framework import InvalidTask
 from coordination.django_tasks.row_states import OPEN_STATUSES
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import CoordinationError
-from coordination.observing.database_jobs import DatabaseJob
-from coordination.observing.polling_loop import DueWork
 
 logger = logging.getLogger(__name__)
 

@@ -11,8 +11,8 @@ from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 
-from coordination.admin_base.columns import AdminColumns, encodable
-from coordination.admin_base.task_admin import BulkTaskAdmin
+from coordination.base.admin.columns import AdminColumns, encodable
+from coordination.base.admin.task_admin import BulkTaskAdmin
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.details import due_at, find_task, task_values
 from coordination.django_tasks.operator.selection import select_tasks, tasks_with_ids

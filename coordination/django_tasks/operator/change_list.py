@@ -11,9 +11,9 @@ from django.contrib.admin.options import IncorrectLookupParameters
 from django.db.models import DateTimeField, Q, QuerySet
 from django.http import HttpRequest
 
-from coordination.admin_base.change_list import WindowedChangeList
-from coordination.admin_base.task_search import admin_search_conditions
-from coordination.admin_base.windows import WINDOW_KEY, Coverage, RowWindow
+from coordination.base.admin.change_list import WindowedChangeList
+from coordination.base.admin.task_search import admin_search_conditions
+from coordination.base.admin.windows import WINDOW_KEY, Coverage, RowWindow
 from coordination.django_tasks.operator.scopes import TaskScope
 from coordination.django_tasks.operator.task_filter import TaskFilter
 from coordination.kernel.text_sanitizer import storable

@@ -13,7 +13,7 @@ from django.urls import NoReverseMatch, reverse
 from django.utils.html import format_html
 from django.utils.translation import gettext_lazy as _
 
-from coordination.admin_base.columns import EMPTY, display_value
+from coordination.base.admin.columns import EMPTY, display_value
 from coordination.queues.admin import MessageRecordAdmin
 from coordination.queues.observe.records import MessageRecord
 from coordination.translatable import Text

@@ -9,10 +9,10 @@ from typing import Final
 
 from django.db import DatabaseError
 
-from coordination.admin_base.task_actions import BulkOutcome, audit_name
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
 from coordination.audit.results import ONE_CHANGE
+from coordination.base.admin.task_actions import BulkOutcome, audit_name
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.states import listed_tasks

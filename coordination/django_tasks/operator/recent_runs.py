@@ -8,7 +8,7 @@ from typing import Any, Final
 from django.db.models import Q, QuerySet, Window
 from django.db.models.functions import Coalesce, Least, RowNumber
 
-from coordination.admin_base.windows import COUNT_MAX
+from coordination.base.admin.windows import COUNT_MAX
 from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks import indexes
 from coordination.django_tasks.core.run_summaries import TaskRun

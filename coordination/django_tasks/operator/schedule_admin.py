@@ -13,9 +13,9 @@ from django.http import HttpRequest
 from django.utils.translation import gettext, ngettext_lazy
 from django.utils.translation import gettext_lazy as _
 
-from coordination.admin_base.columns import AdminColumns
-from coordination.admin_base.durations import exact_duration
-from coordination.admin_base.health_column import HealthColumnAdmin
+from coordination.base.admin.columns import AdminColumns
+from coordination.base.admin.durations import exact_duration
+from coordination.base.admin.health_column import HealthColumnAdmin
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.admin import DatabaseFilter
 from coordination.django_tasks.schedule.declarations import periodic_tasks

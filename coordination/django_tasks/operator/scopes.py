@@ -14,7 +14,7 @@ from typing import Any, Final
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
-from coordination.admin_base.windows import COUNT_MAX, Coverage, RowWindow, up_to_cap
+from coordination.base.admin.windows import COUNT_MAX, Coverage, RowWindow, up_to_cap
 from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks.indexes import TaskStage, due_ranges
 from coordination.django_tasks.operator import index_scans

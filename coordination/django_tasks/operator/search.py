@@ -7,7 +7,7 @@ from typing import Any
 
 from django.db.models import QuerySet
 
-from coordination.admin_base.task_search import (
+from coordination.base.admin.task_search import (
     ARGUMENTS_MAX,
     BATCH,
     TaskSearch,

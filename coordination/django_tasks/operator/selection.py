@@ -8,7 +8,7 @@ from typing import Any
 
 from django.db.models import QuerySet
 
-from coordination.admin_base.task_actions import TASKS_MAX, TaskSelection
+from coordination.base.admin.task_actions import TASKS_MAX, TaskSelection
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.states import EXPIRED_LABEL, STATE_LABELS, listed_tasks
 from coordination.kernel.text_sanitizer import storable

@@ -9,9 +9,9 @@ from typing import Any
 
 from django.db.models import Count, Q, QuerySet
 
-from coordination.admin_base.task_actions import TASKS_MAX, TaskSelection
-from coordination.admin_base.task_search import TaskSearchResult, TextCondition, wanted_ids
-from coordination.admin_base.windows import COUNT_MAX, Coverage, RowWindow, up_to_cap
+from coordination.base.admin.task_actions import TASKS_MAX, TaskSelection
+from coordination.base.admin.task_search import TaskSearchResult, TextCondition, wanted_ids
+from coordination.base.admin.windows import COUNT_MAX, Coverage, RowWindow, up_to_cap
 from coordination.django_tasks.operator import selection
 from coordination.django_tasks.operator.scopes import TaskScope
 from coordination.django_tasks.operator.search import search_tasks

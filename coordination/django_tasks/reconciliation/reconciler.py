@@ -14,6 +14,8 @@ from typing import Final
 
 from django.utils import timezone
 
+from coordination.base.observer.poller import Poller
+from coordination.base.observer.polling_loop import DueWork, run_when_due
 from coordination.django_tasks import due_requests, result_changes
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.backend_options import PREFIX
@@ -24,8 +26,6 @@ from coordination.django_tasks.reconciliation.queue_reconciler import (
 )
 from coordination.django_tasks.reconciliation.search_rules import RemovalBalance
 from coordination.django_tasks.reconciliation.task_queries import PAGE_ROWS, TaskQueries
-from coordination.observing.poller import Poller
-from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.queues.api import Queue
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.core.types import QueueStats

@@ -3,13 +3,13 @@
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
-from coordination.admin_base.operator_actions import (
+from coordination.audit.actions import Action
+from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionMessage,
     AdminAction,
     operator_action,
 )
-from coordination.audit.actions import Action
 from coordination.django_tasks.schedule import operations
 
 

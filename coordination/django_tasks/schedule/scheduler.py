@@ -9,13 +9,13 @@ from typing import Final
 from django.db import Error as DjangoError
 from django.db import connections
 
+from coordination.base.observer.polling_loop import SAFETY_POLL_S, PollIntervals, run_loop
 from coordination.connections.database_errors import is_transient
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.schedule import planning, replacement, repository
 from coordination.django_tasks.schedule.declarations import PeriodicTask, periodic_tasks
 from coordination.django_tasks.schedule.tables import SUPERSEDED, ScheduleRow
 from coordination.kernel.text_sanitizer import storable
-from coordination.observing.polling_loop import SAFETY_POLL_S, PollIntervals, run_loop
 from coordination.queues.app_modules import TASK_MODULES
 from coordination.runtime import clock
 

@@ -6,7 +6,7 @@ from typing import Final
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
-from coordination.columns import ExactTextField
+from coordination.base.columns import ExactTextField
 from coordination.kernel.timestamps import from_us
 
 NEVER_US: Final = 32_503_680_000_000_000

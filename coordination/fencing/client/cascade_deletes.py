@@ -11,11 +11,11 @@ from typing import Any
 from django.db import models
 from django.db.models.signals import pre_delete
 
+from coordination.base.guarded_models.model_introspection import table_of
 from coordination.exceptions import InvalidArgument
 from coordination.fencing.client.stale_write_reports import report_stale_writes
 from coordination.fencing.client.token_check import FIELD, claim
 from coordination.fencing.tokens import UNFENCED, Token, validate_token
-from coordination.fencing_versions_base.model_introspection import table_of
 from coordination.kernel.reprs import short_repr
 
 

@@ -12,11 +12,11 @@ from typing import Any
 from django.db import connections, models
 from django.db.models import F, QuerySet
 
+from coordination.base.guarded_models import column_snapshots, last_read_state, user_saves
+from coordination.base.guarded_models.column_snapshots import UNKNOWN, Snapshot
+from coordination.base.guarded_models.model_introspection import row_key, table_of
 from coordination.exceptions import ConflictError
 from coordination.fencing.client.token_check import FIELD, stale_token_error
-from coordination.fencing_versions_base import column_snapshots, last_read_state, user_saves
-from coordination.fencing_versions_base.column_snapshots import UNKNOWN, Snapshot
-from coordination.fencing_versions_base.model_introspection import row_key, table_of
 from coordination.kernel.reprs import short_repr
 
 Fields = Sequence["models.Field[Any, Any]"]

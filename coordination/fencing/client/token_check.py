@@ -12,9 +12,9 @@ from django.db import models
 from django.db.models import F, QuerySet, Value
 from django.db.models.functions import Greatest
 
+from coordination.base.guarded_models.model_introspection import Assignment, table_of
 from coordination.exceptions import ConflictError, StaleToken
 from coordination.fencing.tokens import Fence, Way
-from coordination.fencing_versions_base.model_introspection import Assignment, table_of
 from coordination.kernel.reprs import short_repr
 
 FIELD = "fence_token"

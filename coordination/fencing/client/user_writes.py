@@ -4,9 +4,9 @@ from typing import Any
 
 from django.db import models
 
+from coordination.base.guarded_models import column_snapshots, last_read_state, user_saves
 from coordination.fencing.client import lost_update_check
 from coordination.fencing.client.token_check import FIELD
-from coordination.fencing_versions_base import column_snapshots, last_read_state, user_saves
 
 _AUTH_FIELDS = (user_saves.PASSWORD, user_saves.LAST_LOGIN)
 

@@ -7,13 +7,13 @@ from typing import Final
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from coordination import conf, registry
+from coordination.base.observer.losses.monitor import database_store_address, store_address
 from coordination.exceptions import CoordinationError
 from coordination.health.abandoned import locations, repository, statements
 from coordination.health.abandoned.history import FormerLayout, LayoutHistory
 from coordination.health.abandoned.layouts import StoreLayout, StoreLocation
 from coordination.kernel.settings.parser import DEFAULT_NODE
 from coordination.kernel.settings.values import DATABASE
-from coordination.observing.losses.monitor import database_store_address, store_address
 from coordination.runtime import clock, deadlines
 
 _SCAN_S: Final = 2.0

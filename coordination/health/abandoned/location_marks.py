@@ -6,12 +6,12 @@ from functools import partial
 from typing import Final
 
 from coordination import registry
+from coordination.base.observer.losses import marks
+from coordination.base.observer.losses.continuity import MarkState
 from coordination.exceptions import CoordinationError
 from coordination.health.abandoned import statements
 from coordination.health.abandoned.layouts import StoreLocation
 from coordination.kernel.settings.values import DATABASE, RABBITMQ, ZOOKEEPER, StoreSettings
-from coordination.observing.losses import marks
-from coordination.observing.losses.continuity import MarkState
 from coordination.runtime import clock, deadlines
 
 logger = logging.getLogger(__name__)

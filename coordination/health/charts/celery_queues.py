@@ -107,6 +107,6 @@ def _broker_lengths(queues: Sequence[str]) -> dict[str, int]:
     if not queues:
         return {}
     # Only now, because this imports Celery.
-    from coordination.celery_support.backlog import backlog
+    from coordination.base.celery_api.backlog import backlog
 
     return backlog(queues) or {}

@@ -13,6 +13,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from coordination.base.observer.cursors import (
+    FEED_CURSOR,
+    CursorMoved,
+    move_cursor,
+    run_if_cursor_unchanged,
+)
+from coordination.base.observer.idle.rest import ANY_EVENT, Rest, while_true
+from coordination.base.observer.idle.viewers import HAS_VIEWER
+from coordination.base.observer.pipeline import LoopRole, ObserverLoop
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.health.api import read_observer_progress
@@ -30,15 +39,6 @@ from coordination.health.charts.buckets import (
     roll_up,
     round_down,
 )
-from coordination.observing.cursors import (
-    FEED_CURSOR,
-    CursorMoved,
-    move_cursor,
-    run_if_cursor_unchanged,
-)
-from coordination.observing.idle.rest import ANY_EVENT, Rest, while_true
-from coordination.observing.idle.viewers import HAS_VIEWER
-from coordination.observing.pipeline import LoopRole, ObserverLoop
 from coordination.runtime import clock
 
 EVENT_CURSOR: Final = "history-events"

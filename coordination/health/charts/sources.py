@@ -10,6 +10,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
+from coordination.base.observer.storage import reading
+from coordination.base.observer.storage.record_format import BATCHES
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.counters.observe.projection import CHANGES
@@ -23,8 +25,6 @@ from coordination.health.charts.buckets import (
 )
 from coordination.kernel.events import StoreEvent
 from coordination.locks.observe.history_rows import VICTIM_EVENTS
-from coordination.observing.storage import reading
-from coordination.observing.storage.record_format import BATCHES
 from coordination.queues.observe.sampler import SAMPLE_GAP_MAX_S
 from coordination.transactions.observe.records import TransactionRecord
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from django.core.checks import CheckMessage, Error, Warning, register  # noqa: A004
 
-from coordination.celery_support.usage import is_celery_in_use
+from coordination.base.celery_api.usage import is_celery_in_use
 from coordination.health.checks.registration import TAG, with_settings
 from coordination.health.doctor import broker
 from coordination.kernel.settings.values import (
@@ -28,7 +28,7 @@ def check_celery(settings: Settings) -> Iterator[CheckMessage]:
         return
     from celery import current_app
 
-    from coordination.celery_support import application
+    from coordination.base.celery_api import application
 
     has_workers = application.has_broker() or current_app.conf.task_always_eager
     if settings.participants and not has_workers:
@@ -94,7 +94,7 @@ def _check_tasks(app: Any) -> Iterator[CheckMessage]:
 
 def _check_json_is_accepted(app: Any, settings: Settings) -> Iterator[CheckMessage]:
     """Report a project that needs Concord's tasks, if their workers would reject them."""
-    from coordination.celery_support import application, default_routes
+    from coordination.base.celery_api import application, default_routes
     from coordination.connections.celery import serializers as celery_serializers
 
     serves_calls = bool(settings.continuations) or settings.has_callers
@@ -134,7 +134,7 @@ def check_celery_queues(settings: Settings) -> Iterator[CheckMessage]:
     app = broker.celery_app()
     if app is None or app.conf.task_create_missing_queues or app.conf.task_always_eager:
         return
-    from coordination.celery_support.routing import is_known
+    from coordination.base.celery_api.routing import is_known
 
     nodes = {node for _, node in settings.participants}
     names = {f"{node}.{queue}" for node in nodes for queue in ("prepare", "finish")}

@@ -10,7 +10,7 @@ from django.conf import settings
 from django.core.checks import CheckMessage, Error, Tags, Warning, register  # noqa: A004
 from django.urls import NoReverseMatch, get_urlconf, reverse, set_urlconf
 
-from coordination.admin_base.site_login import find_login_url, is_dashboard_form
+from coordination.base.admin.site_login import find_login_url, is_dashboard_form
 from coordination.health.checks.registration import TAG
 
 

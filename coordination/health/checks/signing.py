@@ -14,7 +14,7 @@ def check_signing_key(settings: Settings) -> Iterator[CheckMessage]:
     """Report an error if participants run in workers, but nothing can sign their messages."""
     if not settings.participants:
         return
-    from coordination.celery_support import routing, signing_keys
+    from coordination.base.celery_api import routing, signing_keys
 
     if routing.can_reach_workers() and not signing_keys.own_keys():
         yield Error(signing_keys.NO_KEY, id="concord.E203")

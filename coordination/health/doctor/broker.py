@@ -8,7 +8,7 @@ from uuid import uuid4
 
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 
-from coordination.celery_support.usage import is_celery_in_use
+from coordination.base.celery_api.usage import is_celery_in_use
 from coordination.exceptions import CoordinationError
 from coordination.health.doctor import Probe, failed_probe
 from coordination.kernel.urls import MALFORMED
@@ -29,7 +29,7 @@ def celery_app() -> Any | None:
         return None
     from celery import current_app
 
-    from coordination.celery_support import application
+    from coordination.base.celery_api import application
 
     if current_app.main in {None, "default"}:
         return None
@@ -40,14 +40,14 @@ def app_to_probe() -> Any | None:
     """Return `celery_app()`, unless it has no broker because it runs its tasks in the caller."""
     if (app := celery_app()) is None:
         return None
-    from coordination.celery_support import application
+    from coordination.base.celery_api import application
 
     return None if app.conf.task_always_eager and not application.has_broker() else app
 
 
 def probe(app: Any) -> Probe:
     """Open one connection to the app's broker. An unreachable broker is reported, not raised."""
-    from coordination.celery_support import application
+    from coordination.base.celery_api import application
     from coordination.connections.celery.broker import Broker
     from coordination.health.causes import Cause
 

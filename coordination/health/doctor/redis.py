@@ -9,6 +9,7 @@ from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 from django.core.exceptions import ImproperlyConfigured
 
 from coordination import registry
+from coordination.base.observer.trimming.policy import memory_limit
 from coordination.caches.checks import check_journal
 from coordination.caches.operations import get_cache
 from coordination.connections.redis.errors import is_rejection
@@ -18,7 +19,6 @@ from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.health.causes import Cause
 from coordination.health.doctor import Probe, failed_probe, read_only_hint
 from coordination.health.doctor.redis_durability import check_durability
-from coordination.observing.trimming.policy import memory_limit
 
 VERSION_MIN = (6, 2)
 UNOBSERVED_HISTORY_MB = 120

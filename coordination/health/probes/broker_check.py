@@ -4,8 +4,8 @@ from collections.abc import Collection
 from contextlib import closing, suppress
 from typing import Any
 
-from coordination.celery_support import application
-from coordination.celery_support.backlog import backlog
+from coordination.base.celery_api import application
+from coordination.base.celery_api.backlog import backlog
 from coordination.connections.celery.broker import Broker
 from coordination.exceptions import StoreUnavailable, Unroutable
 from coordination.health.causes import ROLE_CAUSES

@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from django.utils.translation import gettext_lazy as _
 
+from coordination.base.observer.stored_format import READABLE_FORMAT, STANDBY_CURSOR, STORED_FORMAT
 from coordination.health.causes import Cause, HealthStatus
 from coordination.health.facts import CoordinatorFacts
 from coordination.health.findings import ProblemDescription, RawProblem
@@ -16,7 +17,6 @@ from coordination.health.rules.definitions import (
     RuleSet,
 )
 from coordination.health.sql import sql_ago
-from coordination.observing.stored_format import READABLE_FORMAT, STANDBY_CURSOR, STORED_FORMAT
 from coordination.workers.heartbeats.types import SILENT_MS
 
 SQL: Final = f"""

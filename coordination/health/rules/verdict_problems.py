@@ -9,6 +9,7 @@ from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
 from coordination import conf
+from coordination.base.observer.losses.reports import cache_subject
 from coordination.connections.backend_settings import cache_aliases
 from coordination.health import thresholds
 from coordination.health.causes import Cause, HealthStatus
@@ -23,7 +24,6 @@ from coordination.health.rules.definitions import (
 )
 from coordination.health.rules.text_parts import concord_command, with_error
 from coordination.health.sql import sql_ago, sql_ms
-from coordination.observing.losses.reports import cache_subject
 
 SQL: Final = f"""
 SELECT name, evidence->>'overdue' AS reason, {sql_ms("checked_at")} AS checked_ms,

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, Final, cast
 
-from coordination.celery_support import sending
+from coordination.base.celery_api import sending
 from coordination.connections.celery.names import Reject, Retry
 from coordination.exceptions import LockTimeout
 from coordination.kernel.callables import layers

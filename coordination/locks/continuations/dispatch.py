@@ -5,7 +5,7 @@ A duplicate of any of these messages is harmless.
 
 from functools import partial
 
-from coordination.celery_support import routing, sending
+from coordination.base.celery_api import routing, sending
 from coordination.locks.continuations import repository
 from coordination.locks.continuations.runner import run_granted
 from coordination.locks.continuations.tables import Continuation

@@ -12,7 +12,7 @@ from celery import Signature
 from django.db.models.functions import Now
 
 from coordination import conf
-from coordination.celery_support import routing
+from coordination.base.celery_api import routing
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.kernel import typed_values

@@ -16,9 +16,9 @@ from celery.exceptions import Retry, TaskPredicate
 from django.db import connections
 
 from coordination import conf
-from coordination.celery_support import routing
-from coordination.celery_support.json_tasks import internal_task
-from coordination.celery_support.worker_jobs import run_job
+from coordination.base.celery_api import routing
+from coordination.base.celery_api.json_tasks import internal_task
+from coordination.base.celery_api.worker_jobs import run_job
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.exceptions import (
     CoordinationError,

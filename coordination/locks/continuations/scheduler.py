@@ -22,6 +22,8 @@ from django.db.models import F
 from django.db.models.functions import Now
 
 from coordination import conf
+from coordination.base.observer.poller import Poller
+from coordination.base.observer.polling_loop import DueWork, run_when_due
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.shared_connections import close_idle, shared_connections
@@ -37,8 +39,6 @@ from coordination.locks.core.events import TIMED_OUT
 from coordination.locks.core.types import AcquireResult, Blocked, Granted, RequestFinished
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.protocol import LockStore
-from coordination.observing.poller import Poller
-from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.runtime import clock, timeouts
 from coordination.runtime.process_identity import identity
 

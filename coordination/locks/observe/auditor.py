@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import asdict
 
+from coordination.base.observer.guarantee_checks.audit_pass import AuditPass
+from coordination.base.observer.guarantee_checks.auditor import (
+    AuditSpec,
+    HistoryAuditor,
+    PassResult,
+)
+from coordination.base.observer.storage import record_moves
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.violations import Finding
 from coordination.locks.observe.checker import LockAuditCounts, LockAuditState, check_event
 from coordination.locks.observe.projection import OBJECT
 from coordination.locks.observe.records import LockRecord
-from coordination.observing.guarantee_checks.audit_pass import AuditPass
-from coordination.observing.guarantee_checks.auditor import (
-    AuditSpec,
-    HistoryAuditor,
-    PassResult,
-)
-from coordination.observing.storage import record_moves
 
 VERDICT = "mutual_exclusion"
 AUDIT = "lock-audit"

@@ -10,12 +10,12 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any
 
+from coordination.base.observer.projections import sample_size
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import us_to_iso
 from coordination.locks.observe import projection
 from coordination.locks.observe.projection import GrantChange, GrantChanges
 from coordination.locks.observe.record_state import LockRecordState, optional_iso
-from coordination.observing.projections import sample_size
 
 VICTIM_EVENTS = ("lock.gave_up", "lock.released")
 """The types of event that can report a request that was aborted to break a deadlock.

@@ -10,6 +10,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
+from coordination.base.observer.committer import EventCommitter
+from coordination.base.observer.event_import.importer import EventImporter
+from coordination.base.observer.event_import.resync import SnapshotResync
+from coordination.base.observer.event_import.streams import ImportedEvent, ShardBatch
+from coordination.base.observer.work_share import WorkShare
 from coordination.connections.django_db import database
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import to_us
@@ -18,11 +23,6 @@ from coordination.locks.core.types import Claimant, Resource, ResourceKind
 from coordination.locks.observe.projection import OBJECT, RESYNCED, key_of
 from coordination.locks.observe.record_state import RecordedHolder, RecordedWaiter
 from coordination.locks.stores.event_source import LockEventSource, LockSnapshot
-from coordination.observing.committer import EventCommitter
-from coordination.observing.event_import.importer import EventImporter
-from coordination.observing.event_import.resync import SnapshotResync
-from coordination.observing.event_import.streams import ImportedEvent, ShardBatch
-from coordination.observing.work_share import WorkShare
 
 RECORDS_IN_USE = """
 SELECT kind, name FROM concord_lock_record

@@ -10,6 +10,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 from coordination import conf
+from coordination.base.observer.committer import EventCommitter
+from coordination.base.observer.idle.rest import while_true
+from coordination.base.observer.pipeline import (
+    LoopRole,
+    ObserverLoop,
+    ObserverPipeline,
+    packing_loops,
+)
+from coordination.base.observer.storage.record_packer import RecordPacker
+from coordination.base.observer.work_share import WorkShare
 from coordination.locks.observe.auditor import LockAuditor
 from coordination.locks.observe.importer import LockImporter
 from coordination.locks.observe.postgresql_resync import PostgresLockResync
@@ -19,11 +29,6 @@ from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.locks.observe.store_comparison import LockComparer
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import event_sources
-from coordination.observing.committer import EventCommitter
-from coordination.observing.idle.rest import while_true
-from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline, packing_loops
-from coordination.observing.storage.record_packer import RecordPacker
-from coordination.observing.work_share import WorkShare
 
 
 def _make_import_loop(committer: EventCommitter, share: WorkShare) -> ObserverLoop:

@@ -7,10 +7,10 @@ according to its record or to the store, gets a `lock.resynced` event with its c
 from __future__ import annotations
 
 from coordination import conf
+from coordination.base.observer.idle.rest import Rest
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.settings.values import DATABASE
-from coordination.observing.idle.rest import Rest
 from coordination.runtime import clock
 
 PAGE = 100

@@ -12,6 +12,11 @@ from dataclasses import replace
 from typing import Any
 
 from coordination import conf
+from coordination.base.observer.polling_loop import JobSequence
+from coordination.base.observer.storage import record_moves
+from coordination.base.observer.storage.compaction import HistoryCompactor, pruned_cursor
+from coordination.base.observer.storage.name_index import NAMES, name_hash
+from coordination.base.observer.storage.record_format import BATCHES
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.orm_isolation import read_committed
@@ -20,11 +25,6 @@ from coordination.locks.observe.auditor import AUDIT
 from coordination.locks.observe.projection import OBJECT, RESYNCED, fold
 from coordination.locks.observe.record_state import snapshot_data
 from coordination.locks.observe.records import LockGrant, LockRecord
-from coordination.observing.polling_loop import JobSequence
-from coordination.observing.storage import record_moves
-from coordination.observing.storage.compaction import HistoryCompactor, pruned_cursor
-from coordination.observing.storage.name_index import NAMES, name_hash
-from coordination.observing.storage.record_format import BATCHES
 
 RESOURCES_MAX = 500
 GRANTS_MAX = 5_000

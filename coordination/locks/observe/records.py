@@ -10,9 +10,9 @@ from django.db import models
 from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
 
+from coordination.base.observer.storage.record_format import RecordFormat
+from coordination.base.observer.storage.record_models import PackableRecord
 from coordination.locks.core.choices import ResourceKind
-from coordination.observing.storage.record_format import RecordFormat
-from coordination.observing.storage.record_models import PackableRecord
 
 
 class LockRecord(PackableRecord):

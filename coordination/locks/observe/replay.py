@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from dataclasses import asdict
 
-from coordination.kernel.violations import Finding
-from coordination.locks.observe.checker import LockAuditCounts, LockAuditState, check_event
-from coordination.locks.observe.projection import OBJECT
-from coordination.observing.guarantee_checks.replay import (
+from coordination.base.observer.guarantee_checks.replay import (
     ReplayResult,
     replay_result,
     retained_events,
 )
+from coordination.kernel.violations import Finding
+from coordination.locks.observe.checker import LockAuditCounts, LockAuditState, check_event
+from coordination.locks.observe.projection import OBJECT
 
 
 def replay_lock_history(using: str) -> ReplayResult:

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from coordination.base.observer.guarantee_checks.audit_pass import AuditPass
+from coordination.base.observer.guarantee_checks.checker_state import CheckerStateTable
+from coordination.base.observer.guarantee_checks.store_comparer import StoreComparer
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
@@ -21,9 +24,6 @@ from coordination.locks.observe.holder_differences import (
 from coordination.locks.observe.postgresql_resync import emit_snapshot, local_aliases
 from coordination.locks.stores.event_source import LockEventSource
 from coordination.locks.stores.postgresql.holder_reader import read_stored
-from coordination.observing.guarantee_checks.audit_pass import AuditPass
-from coordination.observing.guarantee_checks.checker_state import CheckerStateTable
-from coordination.observing.guarantee_checks.store_comparer import StoreComparer
 
 # `LockReconciler` restores a record with a gap from its store.
 _MARK_GAP: Final = "UPDATE concord_lock_record SET gap = true WHERE key = %s"

@@ -10,6 +10,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from coordination import conf
+from coordination.base.observer.projections import RecordKeys
+from coordination.base.observer.storage import record_moves
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
@@ -22,8 +24,6 @@ from coordination.locks.observe.history_rows import (
 )
 from coordination.locks.observe.record_state import LockRecordState
 from coordination.locks.observe.records import LockGrant, LockRecord
-from coordination.observing.projections import RecordKeys
-from coordination.observing.storage import record_moves
 
 PRUNED_AT_ONCE = 5_000
 

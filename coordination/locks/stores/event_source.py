@@ -6,10 +6,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from coordination.base.observer.event_import import streams
 from coordination.kernel.timestamps import to_us
 from coordination.locks.core.events import LockEvent
 from coordination.locks.core.types import Claimant, ClaimState, LockInfo, Resource
-from coordination.observing.event_import import streams
 
 LockStreamEntry = streams.StreamEntry[LockEvent]
 LockEventPage = streams.StreamPage[LockEvent]

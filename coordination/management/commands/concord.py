@@ -20,7 +20,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from coordination import conf
 from coordination.audit.api import collect_results
 from coordination.audit.results import EXIT_COULD_NOT_RUN, ActionResult
-from coordination.celery_support import application
+from coordination.base.celery_api import application
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db import application_name
 from coordination.connections.django_db.lifecycle import return_pooled_connections

@@ -11,10 +11,10 @@ from typing import Any, Final
 from django.core.management.base import CommandError
 from django.db.models import Count, Q
 
-from coordination.admin_base.reasons import require_reason
-from coordination.admin_base.task_actions import BulkOutcome
 from coordination.audit.actions import Action
 from coordination.audit.api import record_refusal, system_user
+from coordination.base.admin.reasons import require_reason
+from coordination.base.admin.task_actions import BulkOutcome
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.operator.databases import in_each
 from coordination.celery_outbox.operator.interventions import AUDIT_OBJECT, change_messages

@@ -13,6 +13,7 @@ from django.db import connections
 
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention, system_user
+from coordination.base.observer.polling_loop import PollIntervals, run_loop
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import balance
 from coordination.caches.client.write_back.flusher import ROWS_MIN, Flusher
@@ -21,7 +22,6 @@ from coordination.exceptions import CoordinationError
 from coordination.kernel.suggestions import unknown_message
 from coordination.management.command_origin import command_origin
 from coordination.management.output import add_json_argument, write_report
-from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.runtime.attempt_context import run_worker_job
 from coordination.runtime.shutdown import stop_on_signal
 from coordination.workers.heartbeats.sender import send_heartbeats_until

@@ -10,6 +10,20 @@ from functools import partial
 from typing import Any
 
 from coordination import conf, registry
+from coordination.base.observer.committer import EventCommitter
+from coordination.base.observer.cursors import FEED_CURSOR
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.feed import Feed
+from coordination.base.observer.idle.rest import ANY_EVENT, Rest
+from coordination.base.observer.losses.monitor import ContinuityMonitor
+from coordination.base.observer.observer import WAKES_ON, Observer
+from coordination.base.observer.pipeline import LoopRole, ObserverLoop, share_loops
+from coordination.base.observer.poller import Poller
+from coordination.base.observer.polling_loop import JobSequence, drain
+from coordination.base.observer.projections import Projection
+from coordination.base.observer.rebuild import rebuild
+from coordination.base.observer.storage.compaction import HistoryCompactor
+from coordination.base.observer.work_share import WorkShare
 from coordination.caches.observe import pipeline as caches
 from coordination.connections import visits
 from coordination.connections.backend_settings import cache_aliases
@@ -22,20 +36,6 @@ from coordination.management.incident_threads import make_incident_threads
 from coordination.management.marked_stores import marked_stores
 from coordination.management.observer_standby import make_observer_thread, require_readable_format
 from coordination.management.output import add_json_argument, refuse_json, write_report
-from coordination.observing.committer import EventCommitter
-from coordination.observing.cursors import FEED_CURSOR
-from coordination.observing.event_log import EventLog
-from coordination.observing.feed import Feed
-from coordination.observing.idle.rest import ANY_EVENT, Rest
-from coordination.observing.losses.monitor import ContinuityMonitor
-from coordination.observing.observer import WAKES_ON, Observer
-from coordination.observing.pipeline import LoopRole, ObserverLoop, share_loops
-from coordination.observing.poller import Poller
-from coordination.observing.polling_loop import JobSequence, drain
-from coordination.observing.projections import Projection
-from coordination.observing.rebuild import rebuild
-from coordination.observing.storage.compaction import HistoryCompactor
-from coordination.observing.work_share import WorkShare
 from coordination.queues.observe import pipeline as queues
 from coordination.runtime.shutdown import stop_on_signal
 from coordination.transactions.deciding import importing

@@ -8,9 +8,9 @@ from typing import Any
 from django.core.management.base import CommandError
 from django.utils import translation
 
-from coordination.admin_base.reasons import require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import record_refusal, system_user
+from coordination.base.admin.reasons import require_reason
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.connecting import one_line
 from coordination.exceptions import InvalidArgument

@@ -13,6 +13,9 @@ from typing import TYPE_CHECKING, Any
 from django.core.exceptions import ImproperlyConfigured
 
 from coordination import conf
+from coordination.base.observer.database_jobs import DatabaseJob
+from coordination.base.observer.poller import Poller
+from coordination.base.observer.polling_loop import run_poller
 from coordination.caches.client import pending_deletions
 from coordination.celery_outbox.operator import rollups, sweeper_presence
 from coordination.celery_outbox.sweeper import job as celery_outbox
@@ -24,9 +27,6 @@ from coordination.exceptions import CoordinationError
 from coordination.locks.continuations.scheduler import ContinuationScheduler
 from coordination.management.incident_threads import make_incident_threads
 from coordination.management.visiting.visitor import DatabaseVisitor
-from coordination.observing.database_jobs import DatabaseJob
-from coordination.observing.poller import Poller
-from coordination.observing.polling_loop import run_poller
 from coordination.queues.app_modules import TASK_MODULES, load_declarations
 from coordination.queues.bulk import runner
 from coordination.queues.inbox import pruning as inbox_pruning

@@ -11,6 +11,10 @@ from typing import Any
 from django.core.management.base import CommandError
 
 from coordination import conf
+from coordination.base.observer.dropped_events import recently_dropped
+from coordination.base.observer.guarantee_checks.replay import ReplayResult
+from coordination.base.observer.losses.reports import VERDICTS
+from coordination.base.observer.records import Violation
 from coordination.caches.core.staleness_check import MISSING
 from coordination.caches.observe import audited_caches
 from coordination.caches.observe.checker import check_cache_reports as replay_caches
@@ -19,10 +23,6 @@ from coordination.counters.observe.replay import replay as replay_counters
 from coordination.locks.observe.replay import replay_lock_history as replay_locks
 from coordination.management.observer_standby import require_readable_format
 from coordination.management.output import add_json_argument, write_report
-from coordination.observing.dropped_events import recently_dropped
-from coordination.observing.guarantee_checks.replay import ReplayResult
-from coordination.observing.losses.reports import VERDICTS
-from coordination.observing.records import Violation
 from coordination.queues.observe.checker import QueueViolationKind
 from coordination.queues.observe.replay import replay as replay_queues
 from coordination.queues.stores import backends

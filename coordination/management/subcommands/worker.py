@@ -7,7 +7,7 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
-from coordination.celery_support import application
+from coordination.base.celery_api import application
 from coordination.management.subcommands.consume import parse_concurrency
 from coordination.workers.celery import worker as celery_worker
 from coordination.workers.heartbeats.sender import host

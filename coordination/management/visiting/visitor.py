@@ -16,6 +16,9 @@ from typing import Final
 from django.db import connections
 
 from coordination import runtime
+from coordination.base.observer import poller
+from coordination.base.observer.database_jobs import DatabaseJob
+from coordination.base.observer.polling_loop import OUTAGE_ERRORS
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementError
 from coordination.connections.django_db.deadlines import statement_deadlines
@@ -28,9 +31,6 @@ from coordination.connections.shared_connections import (
 )
 from coordination.connections.visits import VisitPlan
 from coordination.management.visiting.schedule import PollResult, VisitedDatabase
-from coordination.observing import poller
-from coordination.observing.database_jobs import DatabaseJob
-from coordination.observing.polling_loop import OUTAGE_ERRORS
 from coordination.runtime import clock
 from coordination.transactions.recovery.lanes import Lanes
 

@@ -119,7 +119,7 @@ def _rename_broker_record(rows: Rows) -> None:
 def _broker_address() -> str:
     from celery import current_app
 
-    from coordination.celery_support import application
+    from coordination.base.celery_api import application
     from coordination.connections.celery import addresses as celery_addresses
 
     application.import_projects_app()

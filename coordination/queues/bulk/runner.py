@@ -21,6 +21,8 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from coordination import conf
+from coordination.base.observer.poller import Poller
+from coordination.base.observer.polling_loop import DueWork, run_when_due
 from coordination.connections.django_db.orm_isolation import read_committed, retry_read_committed
 from coordination.exceptions import (
     CoordinationError,
@@ -31,8 +33,6 @@ from coordination.exceptions import (
 )
 from coordination.failpoints import hit
 from coordination.kernel.text_sanitizer import note_text
-from coordination.observing.poller import Poller
-from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.queues.bulk.auditing import record_end
 from coordination.queues.bulk.signals import messages_moved
 from coordination.queues.bulk.steps import STEP_SIZE

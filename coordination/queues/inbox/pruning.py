@@ -5,12 +5,12 @@ from typing import Final
 
 from django.db.models.functions import Now
 
+from coordination.base.observer.database_jobs import DatabaseJob
+from coordination.base.observer.polling_loop import DueWork
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.introspection import has_table, writable_aliases
 from coordination.connections.django_db.replicas import is_replica
-from coordination.observing.database_jobs import DatabaseJob
-from coordination.observing.polling_loop import DueWork
 from coordination.queues.inbox import repository
 from coordination.queues.inbox.repository import BATCH_SIZE
 from coordination.queues.inbox.retention import PRUNE_EVERY_S

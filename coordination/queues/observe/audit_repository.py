@@ -10,25 +10,25 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final
 
-from coordination.connections.django_db import database
-from coordination.connections.django_db.database import Statement, StatementResult
-from coordination.connections.django_db.query_plans import with_index_lookups
-from coordination.kernel.events import StoreEvent
-from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
-from coordination.observing.dropped_events import count_dropped
-from coordination.observing.guarantee_checks.comparisons import Comparison
-from coordination.observing.guarantee_checks.queries import (
+from coordination.base.observer.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
+from coordination.base.observer.dropped_events import count_dropped
+from coordination.base.observer.guarantee_checks.comparisons import Comparison
+from coordination.base.observer.guarantee_checks.queries import (
     CREATE_CURSOR,
     READ_EVIDENCE,
     READ_POSITIONS,
     flag_violated_records,
     oldest_unsequenced_query,
 )
-from coordination.observing.guarantee_checks.verdicts import save_verdict
-from coordination.observing.guarantee_checks.violations import ViolationRow, save_violations
-from coordination.observing.losses.reports import Loss, record_loss
-from coordination.observing.storage.reading import read_events
-from coordination.observing.verdict_state import VerdictState
+from coordination.base.observer.guarantee_checks.verdicts import save_verdict
+from coordination.base.observer.guarantee_checks.violations import ViolationRow, save_violations
+from coordination.base.observer.losses.reports import Loss, record_loss
+from coordination.base.observer.storage.reading import read_events
+from coordination.base.observer.verdict_state import VerdictState
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement, StatementResult
+from coordination.connections.django_db.query_plans import with_index_lookups
+from coordination.kernel.events import StoreEvent
 from coordination.queues.core.events import OBJECT, queue_key
 from coordination.queues.observe.checker import MessageAuditState, QueueAuditState
 from coordination.queues.observe.projection import message_ids_of

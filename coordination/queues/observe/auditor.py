@@ -18,17 +18,17 @@ from functools import cached_property, partial
 from typing import Any, Final
 
 from coordination import failpoints
+from coordination.base.observer.guarantee_checks.comparisons import as_repeated, resume_comparisons
+from coordination.base.observer.guarantee_checks.slow_passes import slow_pass_evidence
+from coordination.base.observer.guarantee_checks.verdicts import is_settled
+from coordination.base.observer.guarantee_checks.violations import violation_from_finding
+from coordination.base.observer.idle.rest import Rest
+from coordination.base.observer.losses.monitor import has_moved
+from coordination.base.observer.losses.reports import Loss, LossKind
 from coordination.exceptions import CoordinationError
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import from_us
 from coordination.kernel.violations import Finding
-from coordination.observing.guarantee_checks.comparisons import as_repeated, resume_comparisons
-from coordination.observing.guarantee_checks.slow_passes import slow_pass_evidence
-from coordination.observing.guarantee_checks.verdicts import is_settled
-from coordination.observing.guarantee_checks.violations import violation_from_finding
-from coordination.observing.idle.rest import Rest
-from coordination.observing.losses.monitor import has_moved
-from coordination.observing.losses.reports import Loss, LossKind
 from coordination.queues.core.events import OBJECT, queue_key, queue_key_of_event
 from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.observe import checker, verdict

@@ -18,8 +18,8 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Final
 
+from coordination.base.observer.guarantee_checks.comparisons import RECENT_S, Comparison, TimeBudget
 from coordination.exceptions import CoordinationError
-from coordination.observing.guarantee_checks.comparisons import RECENT_S, Comparison, TimeBudget
 from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.observe import backlogs
 from coordination.queues.observe.checker import QueueAuditState

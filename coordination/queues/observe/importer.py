@@ -10,10 +10,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from coordination.base.observer.event_import.importer import EventImporter
+from coordination.base.observer.event_import.streams import ImportedEvent, ShardBatch, StreamPage
+from coordination.base.observer.event_ordering import count_within_limit
 from coordination.kernel.events import StoreEvent
-from coordination.observing.event_import.importer import EventImporter
-from coordination.observing.event_import.streams import ImportedEvent, ShardBatch, StreamPage
-from coordination.observing.event_ordering import count_within_limit
 from coordination.queues.core.events import OBJECT, QueueChange, event_name
 
 PAGE_MESSAGES_MAX: Final = 2_000

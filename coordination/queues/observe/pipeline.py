@@ -7,12 +7,17 @@ and delete old events.
 from __future__ import annotations
 
 from coordination import conf
-from coordination.observing.committer import EventCommitter
-from coordination.observing.guarantee_checks.queries import backlog_sql
-from coordination.observing.idle.rest import events_of
-from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline, packing_loops
-from coordination.observing.storage.record_packer import RecordPacker
-from coordination.observing.work_share import WorkShare
+from coordination.base.observer.committer import EventCommitter
+from coordination.base.observer.guarantee_checks.queries import backlog_sql
+from coordination.base.observer.idle.rest import events_of
+from coordination.base.observer.pipeline import (
+    LoopRole,
+    ObserverLoop,
+    ObserverPipeline,
+    packing_loops,
+)
+from coordination.base.observer.storage.record_packer import RecordPacker
+from coordination.base.observer.work_share import WorkShare
 from coordination.queues.observe.auditor import QueueAuditor
 from coordination.queues.observe.importer import QueueImporter
 from coordination.queues.observe.pruner import QueuePruner

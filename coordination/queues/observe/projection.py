@@ -14,10 +14,10 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Final
 
+from coordination.base.observer.projections import sample_size
 from coordination.kernel import text_sanitizer
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import us_to_iso
-from coordination.observing.projections import sample_size
 from coordination.queues.core.choices import MessageRecordState
 from coordination.queues.core.events import queue_key_of_event
 

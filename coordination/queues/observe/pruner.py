@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import Final
 
 from coordination import conf
+from coordination.base.observer.polling_loop import JobSequence
+from coordination.base.observer.storage.compaction import HistoryCompactor
 from coordination.connections.django_db import database
-from coordination.observing.polling_loop import JobSequence
-from coordination.observing.storage.compaction import HistoryCompactor
 from coordination.queues.core.events import OBJECT
 from coordination.queues.observe.audit_repository import AUDIT_CURSOR
 from coordination.queues.observe.writer import prune_packed_messages

@@ -18,8 +18,8 @@ from django.db.models.expressions import RawSQL
 from django.db.models.functions import Cast
 from django.utils.translation import gettext_lazy as _
 
-from coordination.observing.storage.record_format import RecordFormat
-from coordination.observing.storage.record_models import PackableRecord
+from coordination.base.observer.storage.record_format import RecordFormat
+from coordination.base.observer.storage.record_models import PackableRecord
 from coordination.queues.core.choices import MessageRecordState
 
 _NOTHING = models.Value({}, output_field=models.JSONField())

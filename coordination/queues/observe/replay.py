@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import asdict
 
+from coordination.base.observer.guarantee_checks.replay import ReplayResult, retained_events
 from coordination.exceptions import CoordinationError
 from coordination.kernel.violations import Finding
-from coordination.observing.guarantee_checks.replay import ReplayResult, retained_events
 from coordination.queues.core.events import OBJECT, queue_key, queue_key_of_event
 from coordination.queues.observe.checker import (
     QueueAuditState,

@@ -21,11 +21,11 @@ from django.db import DatabaseError, connections
 from django.db.models import Q
 
 from coordination import conf
+from coordination.base.observer.idle.rest import ANY_EVENT, Rest
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementError
 from coordination.exceptions import CoordinationError, NotSupportedByStore
 from coordination.kernel.settings.values import ZOOKEEPER
-from coordination.observing.idle.rest import ANY_EVENT, Rest
 from coordination.queues.core import declarations
 from coordination.queues.core.events import queue_key
 from coordination.queues.core.types import Declaration, QueueStats

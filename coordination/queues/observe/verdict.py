@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from coordination.observing.verdict_state import VerdictState
+from coordination.base.observer.verdict_state import VerdictState
 
 LAG_MAX: Final = timedelta(seconds=15)
 IMPORT_AGE_MAX_S: Final = 15.0

@@ -8,13 +8,13 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from coordination import conf
+from coordination.base.observer.projections import RecordKeys
+from coordination.base.observer.storage import record_moves
+from coordination.base.observer.storage.record_format import BATCHES
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.query_plans import with_index_lookups
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import us_to_iso
-from coordination.observing.projections import RecordKeys
-from coordination.observing.storage import record_moves
-from coordination.observing.storage.record_format import BATCHES
 from coordination.queues.core.events import OBJECT, queue_key_of_event
 from coordination.queues.observe import projection
 from coordination.queues.observe.projection import HISTORY_LENGTH, message_ids_of

@@ -17,6 +17,8 @@ from django.db.models import BigIntegerField, Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Coalesce, Now
 
 from coordination import conf
+from coordination.base.observer.database_jobs import DatabaseJob
+from coordination.base.observer.polling_loop import DueWork
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.orm_isolation import read_committed
@@ -29,8 +31,6 @@ from coordination.exceptions import (
     Unroutable,
 )
 from coordination.failpoints import hit
-from coordination.observing.database_jobs import DatabaseJob
-from coordination.observing.polling_loop import DueWork
 from coordination.queues.core.types import OutgoingMessage
 from coordination.queues.outbox.carried_options import declare_carried
 from coordination.queues.outbox.tables import OutboxMessage

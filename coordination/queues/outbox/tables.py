@@ -12,7 +12,7 @@ from django.core import checks
 from django.db import models
 from django.db.models.functions import Now
 
-from coordination.columns import ExactTextField
+from coordination.base.columns import ExactTextField
 
 
 class OutboxMessage(models.Model):

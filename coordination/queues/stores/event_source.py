@@ -7,7 +7,7 @@ cannot be reconstructed.
 
 from __future__ import annotations
 
-from coordination.observing.event_import import streams
+from coordination.base.observer.event_import import streams
 from coordination.queues.core.events import CHECKSUM, QueueChange
 
 QueueEventSource = streams.EventSource[QueueChange]

@@ -7,7 +7,7 @@ from typing import Any, Literal
 from django.db import connections
 
 from coordination import conf
-from coordination.celery_support import signatures
+from coordination.base.celery_api import signatures
 from coordination.connections.celery.names import Signature, Task, current_task
 from coordination.connections.django_db import database
 from coordination.consensus.core.reserved_names import PAXOS

@@ -10,7 +10,7 @@ from django.db import connections
 from django.utils import translation
 
 from coordination import conf
-from coordination.celery_support import application
+from coordination.base.celery_api import application
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, StatementError
 from coordination.exceptions import DecryptionFailed, InvalidArgument

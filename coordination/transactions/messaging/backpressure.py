@@ -11,7 +11,7 @@ import threading
 from dataclasses import dataclass, field
 
 from coordination import runtime
-from coordination.celery_support.backlog import backlog
+from coordination.base.celery_api.backlog import backlog
 from coordination.runtime import clock
 
 WAITING_MAX = 100

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from coordination.celery_support import routing
+from coordination.base.celery_api import routing
 from coordination.connections.celery.names import SoftTimeLimitExceeded
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit

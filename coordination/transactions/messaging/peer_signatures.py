@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from coordination import conf
-from coordination.celery_support import rejections
+from coordination.base.celery_api import rejections
 from coordination.exceptions import BadSignature
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.signed_envelopes import Envelope, seal, sender_of, unseal

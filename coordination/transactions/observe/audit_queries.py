@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from coordination.base.observer.storage.named_events import read_histories
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
-from coordination.observing.storage.named_events import read_histories
 from coordination.transactions.core.types import quorum_spec
 from coordination.transactions.observe.checker import (
     AtomicityFinding,

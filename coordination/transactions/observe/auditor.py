@@ -18,19 +18,19 @@ from typing import Any
 
 from django.db import connections
 
-from coordination.connections.django_db import database
-from coordination.connections.django_db.database import Statement
-from coordination.kernel.transaction_ids import parse_branch_gid
-from coordination.observing.dropped_events import count_dropped
-from coordination.observing.guarantee_checks.verdicts import (
+from coordination.base.observer.dropped_events import count_dropped
+from coordination.base.observer.guarantee_checks.verdicts import (
     GAP_REPORTED_FOR,
     is_settled,
     save_verdict,
 )
-from coordination.observing.guarantee_checks.violations import ViolationRow, save_violations
-from coordination.observing.idle.rest import Rest, events_of, while_true
-from coordination.observing.losses.reports import record_loss
-from coordination.observing.verdict_state import VerdictState
+from coordination.base.observer.guarantee_checks.violations import ViolationRow, save_violations
+from coordination.base.observer.idle.rest import Rest, events_of, while_true
+from coordination.base.observer.losses.reports import record_loss
+from coordination.base.observer.verdict_state import VerdictState
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.kernel.transaction_ids import parse_branch_gid
 from coordination.runtime import clock
 from coordination.transactions.observe import audit_queries
 from coordination.transactions.observe.branch_evidence import PreparedXact

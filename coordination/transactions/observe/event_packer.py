@@ -10,14 +10,14 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 from coordination import conf, failpoints
+from coordination.base.observer.cursors import move_cursor
+from coordination.base.observer.storage.named_events import index_batch
+from coordination.base.observer.storage.reading import ROW_JSON, parse_rows
+from coordination.base.observer.storage.record_packer import PACKED_SHARE
+from coordination.base.observer.storage.writing import insert_batch
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.orm_isolation import read_committed
-from coordination.observing.cursors import move_cursor
-from coordination.observing.storage.named_events import index_batch
-from coordination.observing.storage.reading import ROW_JSON, parse_rows
-from coordination.observing.storage.record_packer import PACKED_SHARE
-from coordination.observing.storage.writing import insert_batch
 from coordination.transactions.observe.writer import OPERATOR_EVENT
 
 CURSOR: Final = "transaction-packed"
@@ -34,7 +34,7 @@ SELECT %s, 0, '' WHERE NOT EXISTS (SELECT FROM concord_cursor WHERE name = %s)
 ON CONFLICT DO NOTHING"""
 _POSITION: Final = f"SELECT seq FROM concord_cursor WHERE name = '{CURSOR}'"  # noqa: S608
 _LOCK_CURSOR: Final = f"{_POSITION} AND seq = %s FOR UPDATE SKIP LOCKED"
-# An operator's event keeps its row, as in `observing/storage/writing.py`.
+# An operator's event keeps its row, as in `base/observer/storage/writing.py`.
 _PAGE: Final = f"""
 SELECT e.id, e.seq,
     t.is_audited AND e.kind <> '{OPERATOR_EVENT}' AND e.at > now() - %s * interval '1 millisecond'

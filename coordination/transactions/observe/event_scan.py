@@ -9,12 +9,12 @@ from copy import deepcopy
 from functools import partial
 from typing import Any, Final
 
+from coordination.base.observer.storage.batch_format import decode_batch
+from coordination.base.observer.storage.named_events import replace_batch
+from coordination.base.observer.storage.reading import BATCH_JSON
 from coordination.connections.django_db import database
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.orm_isolation import read_committed
-from coordination.observing.storage.batch_format import decode_batch
-from coordination.observing.storage.named_events import replace_batch
-from coordination.observing.storage.reading import BATCH_JSON
 from coordination.security.column_scan import BATCH_ROWS, Row
 from coordination.security.reencryption import ScannedBatch, ValueLocation
 from coordination.security.value_visits import ValueRewrite

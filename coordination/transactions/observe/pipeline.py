@@ -6,8 +6,13 @@ The projection builds the dashboard's records from events, and the auditor loop 
 from functools import partial
 
 from coordination import conf
-from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline, packing_loops
-from coordination.observing.storage.record_packer import RecordPacker
+from coordination.base.observer.pipeline import (
+    LoopRole,
+    ObserverLoop,
+    ObserverPipeline,
+    packing_loops,
+)
+from coordination.base.observer.storage.record_packer import RecordPacker
 from coordination.transactions.observe import commit_importer
 from coordination.transactions.observe.auditor import WAKES_ON, AtomicityAuditor
 from coordination.transactions.observe.event_packer import pack_events

@@ -15,18 +15,18 @@ from functools import partial
 from typing import Any
 
 from coordination import conf
-from coordination.connections.django_db import database
-from coordination.kernel.transaction_ids import is_gid, node_of
-from coordination.observing.guarantee_checks.comparisons import (
+from coordination.base.observer.guarantee_checks.comparisons import (
     Comparison,
     TimeBudget,
     resume_comparisons,
 )
-from coordination.observing.guarantee_checks.slow_passes import (
+from coordination.base.observer.guarantee_checks.slow_passes import (
     saved_slow_passes,
     slow_pass_evidence,
 )
-from coordination.observing.idle.rest import SAFETY_S
+from coordination.base.observer.idle.rest import SAFETY_S
+from coordination.connections.django_db import database
+from coordination.kernel.transaction_ids import is_gid, node_of
 from coordination.runtime import clock, deadlines
 from coordination.transactions.observe import audit_queries, branch_evidence, scans
 from coordination.transactions.observe.branch_evidence import EvidenceUnavailable

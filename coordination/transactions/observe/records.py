@@ -9,7 +9,7 @@ from __future__ import annotations
 from django.db import models
 from django.db.models import Q
 
-from coordination.observing.storage.record_models import PackableRecord
+from coordination.base.observer.storage.record_models import PackableRecord
 from coordination.transactions.core.choices import RecordState
 from coordination.transactions.stores.record_packing import PACKED_RECORDS
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from datetime import datetime
 
-from coordination.observing.losses.reports import VERDICTS, Loss, LossKind, database_subject
+from coordination.base.observer.losses.reports import VERDICTS, Loss, LossKind, database_subject
 from coordination.transactions.observe.checker import AtomicityFinding, AtomicityViolationKind
 
 _LOST_ROWS = (

@@ -10,12 +10,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
 
+from coordination.base.observer import metric_totals
+from coordination.base.observer.projections import RecordKeys
+from coordination.base.observer.storage import record_moves
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
-from coordination.observing import metric_totals
-from coordination.observing.projections import RecordKeys
-from coordination.observing.storage import record_moves
 from coordination.transactions.endings import statements as count_statements
 from coordination.transactions.observe import ending_counts, rollups
 from coordination.transactions.observe import projection as transaction_record

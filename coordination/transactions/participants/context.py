@@ -120,7 +120,7 @@ class Context:
         Raises InvalidArgument for that, for arguments that the task does not accept, and in
         confirm, cancel or compensate.
         """
-        from coordination.celery_support import signatures
+        from coordination.base.celery_api import signatures
         from coordination.connections.celery.names import Signature, Task
 
         if self.remaining_ms is None and not self.after_decision:

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from django.db import connections
 
 from coordination import conf
-from coordination.celery_support import routing
+from coordination.base.celery_api import routing
 from coordination.connections.django_db import atomic_blocks
 from coordination.transactions.core.engine import SendPhase, step
 from coordination.transactions.core.types import BranchSnapshot, Phase, TransactionSnapshot

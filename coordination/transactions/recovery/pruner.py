@@ -22,6 +22,7 @@ import django.db
 from django.db import connections
 
 from coordination import conf
+from coordination.base.observer.storage import named_events, record_moves
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, StatementError
 from coordination.connections.django_db.deadlines import translate_connection_errors
@@ -29,7 +30,6 @@ from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
 from coordination.kernel.transaction_ids import QuorumSpec, branch_gid
-from coordination.observing.storage import named_events, record_moves
 from coordination.transactions.deciding import records
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
 from coordination.transactions.recovery import orphans

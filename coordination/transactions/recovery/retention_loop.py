@@ -9,8 +9,8 @@ from functools import cache, partial
 from django.db import connections
 
 from coordination import conf
+from coordination.base.observer.polling_loop import JobSequence, PollIntervals, run_loop
 from coordination.kernel.settings.values import DATABASE
-from coordination.observing.polling_loop import JobSequence, PollIntervals, run_loop
 from coordination.transactions.deciding.pruning import prune_database
 from coordination.transactions.participants.registry import registered
 from coordination.transactions.recovery import orphans

@@ -12,13 +12,13 @@ from contextlib import closing, contextmanager
 from functools import partial
 
 from coordination import conf
+from coordination.base.observer.database_jobs import DatabaseJob, prepared_branch_job
+from coordination.base.observer.poller import Poller
+from coordination.base.observer.polling_loop import DueWork, run_when_due
 from coordination.connections.django_db.database import StatementError
 from coordination.connections.shared_connections import close_idle, shared_connections
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
-from coordination.observing.database_jobs import DatabaseJob, prepared_branch_job
-from coordination.observing.poller import Poller
-from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.runtime.attempt_context import run_worker_job
 from coordination.transactions import spans
 from coordination.transactions.core import branch_names

@@ -6,8 +6,8 @@ that starts later reports a gap and does not mistake a missing witness for a vio
 """
 
 from coordination import conf
+from coordination.base.observer.cursors import FEED_CURSOR
 from coordination.connections.django_db import database
-from coordination.observing.cursors import FEED_CURSOR
 
 PAGE = 200
 RETENTION_FACTOR = 2

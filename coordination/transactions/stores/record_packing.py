@@ -1,6 +1,6 @@
 """How `TransactionRecord` rows are packed, which the observer and the pruner both need."""
 
-from coordination.observing.storage.record_format import RecordFormat
+from coordination.base.observer.storage.record_format import RecordFormat
 
 PACKED_RECORDS = RecordFormat(
     table="concord_transaction_record",

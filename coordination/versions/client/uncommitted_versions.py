@@ -10,10 +10,10 @@ from collections.abc import Iterable
 
 from django.db import models
 
-from coordination.fencing_versions_base import column_snapshots, last_read_state
-from coordination.fencing_versions_base.last_read_state import Undo
-from coordination.fencing_versions_base.model_introspection import row_key, table_of
-from coordination.fencing_versions_base.rollback_tracker import existing_log, open_log
+from coordination.base.guarded_models import column_snapshots, last_read_state
+from coordination.base.guarded_models.last_read_state import Undo
+from coordination.base.guarded_models.model_introspection import row_key, table_of
+from coordination.base.guarded_models.rollback_tracker import existing_log, open_log
 from coordination.versions.client.version_check import FIELD
 
 

@@ -8,10 +8,10 @@ from django.db import models
 from django.db.models import F, QuerySet, Value
 from django.db.models.functions import Greatest
 
+from coordination.base.guarded_models import column_snapshots, last_read_state
+from coordination.base.guarded_models.column_snapshots import Snapshot
+from coordination.base.guarded_models.model_introspection import Assignment, table_of
 from coordination.exceptions import ConflictError, InvalidArgument
-from coordination.fencing_versions_base import column_snapshots, last_read_state
-from coordination.fencing_versions_base.column_snapshots import Snapshot
-from coordination.fencing_versions_base.model_introspection import Assignment, table_of
 from coordination.kernel.reprs import short_repr
 
 FIELD = last_read_state.VERSION

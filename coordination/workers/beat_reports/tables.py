@@ -2,7 +2,7 @@
 
 from django.db import models
 
-from coordination.columns import ExactTextField
+from coordination.base.columns import ExactTextField
 
 
 class CeleryBeat(models.Model):

@@ -12,7 +12,7 @@ from typing import Any, Final
 from celery.signals import celeryd_after_setup, task_postrun, task_prerun
 from django.db import connections
 
-from coordination.celery_support.default_routes import RUN_GRANTED_TASK, TASK_PREFIX
+from coordination.base.celery_api.default_routes import RUN_GRANTED_TASK, TASK_PREFIX
 from coordination.connections.celery import compat as celery_compat
 from coordination.connections.celery import patches as celery_patches
 from coordination.connections.django_db.lifecycle import (

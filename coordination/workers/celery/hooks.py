@@ -7,7 +7,7 @@ from typing import Any
 
 from celery.signals import task_postrun, task_prerun
 
-from coordination.celery_support import celery_hooks  # noqa: F401
+from coordination.base.celery_api import celery_hooks  # noqa: F401
 from coordination.connections.django_db import guard_scopes
 from coordination.runtime.attempt_identity import AttemptIdentity, enter_attempt, exit_attempt
 from coordination.workers.celery import connection_reuse  # noqa: F401

@@ -12,7 +12,7 @@ from typing import Any, Final
 from django.db import connections
 
 from coordination import conf
-from coordination.celery_support import application, routing
+from coordination.base.celery_api import application, routing
 from coordination.connections.shared_connections import shared_connections
 from coordination.runtime.attempt_context import run_worker_job
 from coordination.transactions.core.types import Phase

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any
 
-from coordination.celery_support import application
+from coordination.base.celery_api import application
 from coordination.connections.project_snapshot import ProjectSnapshot
 from coordination.runtime.children.spawner import LOAD_S
 from coordination.runtime.patches import python_patches

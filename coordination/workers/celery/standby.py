@@ -15,7 +15,7 @@ from typing import Any, Final
 from weakref import WeakSet
 
 from coordination import conf
-from coordination.celery_support.backlog import count_messages
+from coordination.base.celery_api.backlog import count_messages
 from coordination.connections.celery import control as celery_control
 from coordination.connections.celery.broker import Broker
 from coordination.exceptions import CoordinationError

@@ -20,9 +20,9 @@ from celery.signals import (
 )
 
 from coordination import conf, registry
-from coordination.celery_support import application
-from coordination.celery_support.default_routes import TASK_PREFIX
-from coordination.celery_support.worker_jobs import confine_signal_actions
+from coordination.base.celery_api import application
+from coordination.base.celery_api.default_routes import TASK_PREFIX
+from coordination.base.celery_api.worker_jobs import confine_signal_actions
 from coordination.connections.celery import compat as celery_compat
 from coordination.connections.celery import control as celery_control
 from coordination.connections.celery import patches as celery_patches

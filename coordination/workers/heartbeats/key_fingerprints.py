@@ -8,7 +8,7 @@ import hmac
 from django.utils.encoding import force_bytes
 
 from coordination import conf
-from coordination.celery_support.signing_keys import own_keys
+from coordination.base.celery_api.signing_keys import own_keys
 
 
 def current_keys() -> dict[str, str]:

@@ -10,11 +10,11 @@ from typing import Final
 from django.db import connections
 
 from coordination import conf, registry
+from coordination.base.observer.polling_loop import OUTAGE_ERRORS
+from coordination.base.observer.storage import reading
 from coordination.connections.django_db import database
 from coordination.kernel.names import NODE_PATTERN
 from coordination.kernel.settings.values import REDIS
-from coordination.observing.polling_loop import OUTAGE_ERRORS
-from coordination.observing.storage import reading
 from coordination.runtime import clock
 from coordination.security.project_identity import ProjectIdentity, own_identity
 from coordination.workers.heartbeats.node_lists import TTL_MS, node_list

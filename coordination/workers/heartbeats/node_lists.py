@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
 from coordination import registry
+from coordination.base.observer.losses.tables import StoreMark
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.kernel.settings.values import DATABASE, RABBITMQ, ZOOKEEPER
-from coordination.observing.losses.tables import StoreMark
 
 if TYPE_CHECKING:
     from coordination.connections.rabbitmq.store import RabbitMQConnection, Steps

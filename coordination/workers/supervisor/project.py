@@ -6,7 +6,7 @@ from celery import current_app
 from django.db import DEFAULT_DB_ALIAS
 
 from coordination import conf
-from coordination.celery_support import application
+from coordination.base.celery_api import application
 from coordination.connections.backend_settings import cache_aliases, task_entries
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, StatementError

@@ -2,7 +2,7 @@
 
 from django.urls import path
 
-from coordination.admin_base.outage_page import with_outage_page
+from coordination.base.admin.outage_page import with_outage_page
 from examples.bank.crash.views import crash, emptied_queue, failed_task, stuck_lock
 
 _ROUTES = [

@@ -17,8 +17,8 @@ from django.utils import timezone
 from coordination.alerts import delivery, repository
 from coordination.alerts.delivery import send_pending, send_test, send_until
 from coordination.alerts.tables import AlertDelivery
+from coordination.base.observer.polling_loop import PollIntervals
 from coordination.health.records import Incident
-from coordination.observing.polling_loop import PollIntervals
 from coordination.runtime.wakeup import Wakeup
 from tests.support.alerts.mail_settings import use_mail_backend
 from tests.support.alerts.receivers import SmtpHandler, WebhookHandler, receiving

@@ -5,11 +5,11 @@ from uuid import uuid4
 import pytest
 
 from coordination import counter, lock, queue
+from coordination.base.observer.operations import acknowledge
+from coordination.base.observer.tables import Event
 from coordination.caches import operations as cache_operations
 from coordination.exceptions import InvalidArgument
 from coordination.membership.api import Membership
-from coordination.observing.operations import acknowledge
-from coordination.observing.tables import Event
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

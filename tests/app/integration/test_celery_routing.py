@@ -9,7 +9,7 @@ from celery import Celery, current_app, signature
 from django.conf import settings as django_settings
 from kombu import Exchange, Queue
 
-from coordination.celery_support import signatures
+from coordination.base.celery_api import signatures
 from coordination.exceptions import InvalidArgument
 from coordination.health.checks import check_server_settings
 from coordination.health.doctor import broker as broker_probe

@@ -13,7 +13,7 @@ from django.db import connections
 from pytest_django import Settings
 
 from coordination import conf, failpoints, registry, tasks
-from coordination.celery_support import application
+from coordination.base.celery_api import application
 from coordination.connections.celery import compat as celery_compat
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.health import checks

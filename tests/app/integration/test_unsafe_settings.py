@@ -8,7 +8,7 @@ from django.core.exceptions import ImproperlyConfigured
 from psycopg import IsolationLevel
 
 from coordination import conf
-from coordination.celery_support import default_routes, routing
+from coordination.base.celery_api import default_routes, routing
 from coordination.health.checks.startup import check_before_start
 from tests.support.supervisor.projects import UserProject
 

@@ -3,8 +3,8 @@
 import pytest
 from django.contrib.messages import ERROR, INFO, SUCCESS, WARNING
 
-from coordination.admin_base.result_messages import message_level
 from coordination.audit.results import ActionCounts, conclude
+from coordination.base.admin.result_messages import message_level
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 
 

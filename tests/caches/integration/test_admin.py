@@ -6,11 +6,11 @@ from django.test import Client
 from django.urls import reverse
 from pytest_django import Settings
 
+from coordination.base.observer.tables import Event
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.backends.write_migrate import WriteMigrateCache
 from coordination.caches.balance import balance
-from coordination.observing.tables import Event
 from tests.support.caches import audit
 from tests.support.caches.audit import entry
 from tests.support.dashboard.caches import cache_operator, record

@@ -11,12 +11,12 @@ import pytest
 from django.core.management import call_command
 from pytest_django import Settings
 
+from coordination.base.observer.cursors import CursorMoved
+from coordination.base.observer.operations import acknowledge
+from coordination.base.observer.records import Verdict, Violation
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.observe.audited_caches import make_auditor
 from coordination.caches.observe.records import CacheBucket, CacheRecord
-from coordination.observing.cursors import CursorMoved
-from coordination.observing.operations import acknowledge
-from coordination.observing.records import Verdict, Violation
 from tests.support.caches import audit as support_audit
 from tests.support.caches.audit import (
     audit,

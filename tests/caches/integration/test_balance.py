@@ -6,11 +6,11 @@ import pytest
 from django.core.cache import caches
 from pytest_django import Settings
 
+from coordination.base.observer.losses.tables import LossReport
+from coordination.base.observer.records import Violation
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import balance
 from coordination.caches.stores.tables import CacheWatermark
-from coordination.observing.losses.tables import LossReport
-from coordination.observing.records import Violation
 from tests.support.caches.audit import audit, entry
 from tests.support.dashboard.caches import cache_operator
 from tests.support.dashboard.users import signed_in

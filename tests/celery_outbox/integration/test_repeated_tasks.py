@@ -8,7 +8,7 @@ from django.core.management import call_command
 from django.db import connection, transaction
 
 from coordination import conf
-from coordination.admin_base import windows
+from coordination.base.admin import windows
 from coordination.celery_outbox import reencryption, row_changes, secret_removal
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.core.transitions import MessageEvent

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 from django.db import connections, transaction
 
-from coordination.celery_support import application
+from coordination.base.celery_api import application
 from coordination.connections import visits
 from coordination.connections.django_db import database
 from coordination.connections.shared_connections import close_idle, shared_connections

@@ -15,6 +15,7 @@ from django.db.backends.signals import connection_created
 from django.test import RequestFactory
 
 from coordination import counter, queue
+from coordination.base.observer.operations import acknowledge
 from coordination.caches.client import pending_deletions
 from coordination.connections.django_db import atomic_blocks, database, replicas
 from coordination.connections.django_db.orm_isolation import read_committed
@@ -23,7 +24,6 @@ from coordination.exceptions import StoreUnavailable
 from coordination.locks.continuations import repository as continuations
 from coordination.locks.continuations.types import ContinuationState
 from coordination.models import Continuation, OutboxMessage, Transaction
-from coordination.observing.operations import acknowledge
 from coordination.queues.outbox import relay
 from tests.support.connections.pgbouncer import pool
 from tests.support.databases import ALIASES

@@ -11,7 +11,8 @@ from django.core.management import call_command
 import coordination as concord
 from coordination import registry
 from coordination.alerts.outages import copies
-from coordination.celery_support.replays import RedisReplayRecord
+from coordination.base.celery_api.replays import RedisReplayRecord
+from coordination.base.observer.feed import stream_key
 from coordination.connections.rabbitmq.address import address_of
 from coordination.connections.zookeeper.requests import GetChildren
 from coordination.consensus.api import register
@@ -20,7 +21,6 @@ from coordination.health.doctor import redis as redis_probe
 from coordination.health.probes import store_pings
 from coordination.membership import Membership
 from coordination.models import LossReport, Violation
-from coordination.observing.feed import stream_key
 from coordination.security.redis_scan import scan_keys
 from coordination.testing.isolation import isolated_servers
 from coordination.workers.heartbeats.neighbours import announce, neighbours_of

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from coordination import counter
+from coordination.base.observer.records import Verdict, Violation
 from coordination.counters.observe.records import CounterRecord
-from coordination.observing.records import Verdict, Violation
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.counters.counter_observing import covered, own
 from tests.support.waiting import until

@@ -11,18 +11,18 @@ import pytest
 from django.core.management import call_command
 
 from coordination import counter
+from coordination.base.observer.cursors import CursorMoved
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.guarantee_checks.comparisons import TimeBudget
+from coordination.base.observer.operations import acknowledge
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.rebuild import rebuild
+from coordination.base.observer.records import Verdict, Violation
+from coordination.base.observer.tables import Cursor
 from coordination.counters.observe.checker import CounterViolationKind
 from coordination.counters.observe.records import CounterWatch
 from coordination.counters.observe.writer import CounterProjection
 from coordination.counters.stores.redis.store import shard_of, shard_prefix
-from coordination.observing.cursors import CursorMoved
-from coordination.observing.event_log import EventLog
-from coordination.observing.guarantee_checks.comparisons import TimeBudget
-from coordination.observing.operations import acknowledge
-from coordination.observing.polling_loop import drain
-from coordination.observing.rebuild import rebuild
-from coordination.observing.records import Verdict, Violation
-from coordination.observing.tables import Cursor
 from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.counters.counter_observing import (
     an_auditor,
@@ -321,7 +321,7 @@ def test_unreachable_store_is_reported_without_a_violation(own: OwnRedis) -> Non
 def test_round_continues_in_another_auditor_when_the_budget_is_spent(
     own: OwnRedis, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    package = "coordination.observing.guarantee_checks"
+    package = "coordination.base.observer.guarantee_checks"
     monkeypatch.setattr(f"{package}.store_comparer.BATCH_NAMES", 2)
     monkeypatch.setattr(TimeBudget, "spend", lambda self, *_: setattr(self, "_empty_at", 1e99))
     for name in "abcde":

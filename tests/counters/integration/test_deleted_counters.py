@@ -6,6 +6,9 @@ import pytest
 from django.db import connections, transaction
 
 from coordination import ConflictError, counter, registry
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.records import Violation
+from coordination.base.observer.tables import Event
 from coordination.counters.observe.pruner import CounterPruner
 from coordination.counters.observe.records import CounterRecord, CounterWatch
 from coordination.counters.observe.replay import replay
@@ -14,9 +17,6 @@ from coordination.counters.stores.backends import event_sources, monitored_tombs
 from coordination.counters.stores.event_source import CounterShardKey
 from coordination.counters.stores.redis.store import shard_of, shard_prefix
 from coordination.counters.stores.zookeeper.store import CounterCall
-from coordination.observing.polling_loop import drain
-from coordination.observing.records import Violation
-from coordination.observing.tables import Event
 from tests.support.connections.own_redis import own_redis
 from tests.support.counters.counter_observing import (
     _nothing_observed_yet,

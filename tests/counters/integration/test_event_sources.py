@@ -11,6 +11,12 @@ from django.db import connections, transaction
 from pytest_django import Settings
 
 from coordination import counter, registry
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.losses.tables import LossReport
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.rebuild import rebuild
+from coordination.base.observer.records import Violation
+from coordination.base.observer.tables import Event
 from coordination.connections.zookeeper.paths import quote_node_name
 from coordination.connections.zookeeper.requests import Delete
 from coordination.counters.core.types import CounterReading
@@ -26,12 +32,6 @@ from coordination.counters.stores.backends import (
 from coordination.counters.stores.event_source import CounterShardKey
 from coordination.counters.stores.redis.store import shard_of, shard_prefix
 from coordination.exceptions import BoundExceeded
-from coordination.observing.event_log import EventLog
-from coordination.observing.losses.tables import LossReport
-from coordination.observing.polling_loop import drain
-from coordination.observing.rebuild import rebuild
-from coordination.observing.records import Violation
-from coordination.observing.tables import Event
 from tests.support.counters.counter_observing import (
     RECORDS,
     _nothing_observed_yet,

@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from coordination import counter
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.tables import Cursor, Event
 from coordination.counters.observe.records import CounterRecord
 from coordination.counters.stores.redis.store import shard_of, shard_prefix
-from coordination.observing.polling_loop import drain
-from coordination.observing.tables import Cursor, Event
 from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.counters.counter_observing import (
     an_importer,

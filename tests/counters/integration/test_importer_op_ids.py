@@ -6,13 +6,13 @@ import tracemalloc
 import pytest
 
 from coordination import counter
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.work_share import WorkShare
 from coordination.counters.observe.importer import CounterImporter
 from coordination.counters.observe.writer import CounterProjection
 from coordination.counters.stores.backends import event_sources
 from coordination.counters.stores.redis import events as redis_events
 from coordination.counters.stores.redis.store import shard_of
-from coordination.observing.polling_loop import drain
-from coordination.observing.work_share import WorkShare
 from tests.support.connections.own_redis import own_redis
 from tests.support.counters.counter_observing import an_importer, events, own
 from tests.support.observing.observer_steps import committer_of

@@ -6,11 +6,11 @@ import pytest
 from playwright.sync_api import expect
 
 from coordination import counter
+from coordination.base.observer.polling_loop import drain
 from coordination.counters.observe.importer import CounterImporter
 from coordination.counters.observe.records import CounterRecord
 from coordination.counters.stores.backends import event_sources
 from coordination.management.subcommands.observe import make_committer
-from coordination.observing.polling_loop import drain
 from dashboard.limits import PAGE_ROWS
 from dashboard.tags.counting import signed
 from tests.support.dashboard.browser.pages import MARKS, OpenTab, live

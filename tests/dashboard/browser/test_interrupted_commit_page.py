@@ -3,7 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
-from coordination.observing.records import Violation
+from coordination.base.observer.records import Violation
 from coordination.runtime.process_identity import identity
 from coordination.transactions.block.decided_commit import DecidedCommit
 from coordination.transactions.deciding import recovery

@@ -7,7 +7,7 @@ from django.contrib.sessions.models import Session
 from django.db.models.functions import Now
 from playwright.sync_api import expect
 
-from coordination.observing.records import Verdict
+from coordination.base.observer.records import Verdict
 from tests.support.dashboard.browser.pages import MARKS, OpenTab, live
 from tests.support.dashboard.browser.worker_scenes import crew
 from tests.support.dashboard.transactions import Story, heuristic, in_doubt, many, observe

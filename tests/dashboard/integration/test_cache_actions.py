@@ -8,12 +8,12 @@ from django.core.cache import caches
 from django.test import Client
 from pytest_django import Settings
 
+from coordination.base.observer.observer import Observer
+from coordination.base.observer.tables import Event
 from coordination.caches import operations
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.exceptions import InvalidArgument
 from coordination.management.subcommands.observe import make_committer
-from coordination.observing.observer import Observer
-from coordination.observing.tables import Event
 from tests.support.caches import audit
 from tests.support.caches.audit import entry, read_copies
 from tests.support.dashboard.caches import cache_operator, record

@@ -4,7 +4,7 @@ import pytest
 from django.core.management import call_command
 from django.db.models import Sum
 
-from coordination.observing.records import Violation
+from coordination.base.observer.records import Violation
 from coordination.runtime.process_identity import identity
 from coordination.transactions import operations
 from coordination.transactions.deciding import pruning, recovery

@@ -7,7 +7,7 @@ import pytest
 from django.test import Client
 
 from coordination import lock, semaphore
-from coordination.admin_base.error_messages import NOTHING_DONE
+from coordination.base.admin.error_messages import NOTHING_DONE
 from dashboard.format.links import lock_url
 from tests.support.connections import frozen_redis
 from tests.support.dashboard.locks import held, lock_operator, now, record, save

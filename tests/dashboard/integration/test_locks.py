@@ -7,9 +7,9 @@ from http import HTTPStatus
 import pytest
 from django.test import Client
 
+from coordination.base.observer.records import Verdict, Violation
 from coordination.health.api import reset_health
 from coordination.locks.observe.records import LockDeadlock, LockRecord, LockRefusal
-from coordination.observing.records import Verdict, Violation
 from dashboard.format.links import lock_url
 from dashboard.format.timestamps import now_ms
 from dashboard.limits import PAGE_ROWS

@@ -9,7 +9,7 @@ from django.test import Client, RequestFactory
 from django.urls import reverse
 from django.views.defaults import server_error
 
-from coordination.observing.records import Verdict, Violation
+from coordination.base.observer.records import Verdict, Violation
 from coordination.transactions.observe.records import TransactionRecord
 from coordination.transactions.stores.tables import Branch, Transaction
 from dashboard import panels

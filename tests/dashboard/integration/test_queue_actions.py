@@ -8,7 +8,7 @@ import pytest
 from django.test import Client
 
 from coordination import queue
-from coordination.admin_base.error_messages import NOTHING_DONE, UNKNOWN
+from coordination.base.admin.error_messages import NOTHING_DONE, UNKNOWN
 from coordination.queues import operations
 from coordination.queues.api import Queue
 from coordination.queues.bulk import runner

@@ -4,10 +4,10 @@ import secrets
 
 import pytest
 
+from coordination.base.observer.tables import Event
 from coordination.caches.backends.write_migrate import WriteMigrateCache
 from coordination.membership.api import Membership
 from coordination.membership.core.rendezvous_hash import SLOTS
-from coordination.observing.tables import Event
 from tests.support.caches import audit
 from tests.support.dashboard.caches import cache_operator, record
 from tests.support.dashboard.users import signed_in, viewer

@@ -5,9 +5,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from django.utils import timezone
 
+from coordination.base.observer.records import Verdict
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.locks.observe.records import LockGrant
-from coordination.observing.records import Verdict
 from coordination.transactions.observe.records import TransactionRecord
 from dashboard.celery_tasks.rows import CeleryMessageRow
 from dashboard.format.guarantee_descriptions import GUARANTEES

@@ -10,6 +10,7 @@ from django.db.models import F
 from django.utils import timezone
 
 from coordination import Postpone
+from coordination.base.observer.polling_loop import OUTAGE_ERRORS
 from coordination.django_tasks import cancel, pause_schedule, periodic, resume_schedule
 from coordination.django_tasks.framework import task, task_enqueued
 from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
@@ -20,7 +21,6 @@ from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.timestamps import to_us
-from coordination.observing.polling_loop import OUTAGE_ERRORS
 from coordination.queues.app_modules import TASK_MODULES
 from coordination.queues.outbox import relay
 from coordination.queues.outbox.tables import OutboxMessage

@@ -7,7 +7,7 @@ from django.core.management import call_command
 from django.db import connections
 
 from coordination import counter
-from coordination.celery_support import senders
+from coordination.base.celery_api import senders
 from coordination.counters import tasks as counter_tasks
 from coordination.django_tasks import ownership, retry, task_handler
 from coordination.django_tasks.core import attempt_rules

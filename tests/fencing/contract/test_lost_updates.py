@@ -13,8 +13,8 @@ from django.db.models import F
 from django.db.models.signals import post_init
 from django.test.utils import CaptureQueriesContext
 
+from coordination.base.guarded_models import column_snapshots
 from coordination.exceptions import ConflictError, InvalidArgument, StaleToken
-from coordination.fencing_versions_base import column_snapshots
 from coordination.models import UNFENCED
 from tests.support.guarded.models import (
     Account,

@@ -11,6 +11,8 @@ from django.db import connections, transaction
 
 from config.servers import Servers
 from coordination import fenced_value, lock
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.rebuild import rebuild
 from coordination.exceptions import StaleToken
 from coordination.fencing.client.cascade_deletes import cascading
 from coordination.fencing.client.trigger_errors import stale_tokens
@@ -19,8 +21,6 @@ from coordination.locks.observe import stale_writes
 from coordination.locks.observe.records import LockRefusal
 from coordination.locks.observe.stale_writes import DEADLINE_MS, WRITES_PER_SECOND_MAX
 from coordination.locks.observe.writer import LockProjection
-from coordination.observing.event_log import EventLog
-from coordination.observing.rebuild import rebuild
 from tests.support.connections.own_redis import own_redis
 from tests.support.deadlines import GENEROUS_S, within
 from tests.support.guarded.installing import app, on_postgresql

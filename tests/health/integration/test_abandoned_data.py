@@ -9,15 +9,15 @@ from django.db import connection
 
 from coordination import conf, counter, lock, queue
 from coordination.audit.tables import AuditEntry
+from coordination.base.observer.losses import marks
+from coordination.base.observer.losses.monitor import ContinuityMonitor
+from coordination.base.observer.tables import Cursor
 from coordination.health.abandoned import contents, review, search, statements
 from coordination.health.api import read_health
 from coordination.health.losses import read_moves
 from coordination.health.types import Cause
 from coordination.management import migrate_warnings
 from coordination.management.marked_stores import marked_stores
-from coordination.observing.losses import marks
-from coordination.observing.losses.monitor import ContinuityMonitor
-from coordination.observing.tables import Cursor
 from tests.support.dashboard.users import make_user, signed_in, viewer
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S

@@ -10,6 +10,8 @@ from django.db import connections
 from django.db.models.functions import Now
 
 from coordination import distributed_transaction
+from coordination.base.observer.records import Violation
+from coordination.base.observer.tables import Event
 from coordination.caches.observe.records import CacheRecord
 from coordination.exceptions import StoreUnavailable
 from coordination.health import server_checks
@@ -19,8 +21,6 @@ from coordination.health.queries import PENDING_EVENTS_MAX, ROWS_MAX
 from coordination.health.records import Incident
 from coordination.health.types import AffectedObject, Cause, HealthStatus
 from coordination.health.write_rejections import is_write_rejection
-from coordination.observing.records import Violation
-from coordination.observing.tables import Event
 from coordination.queues.observe.records import QueueBucket
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.execution import action_runner

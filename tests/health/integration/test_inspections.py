@@ -13,13 +13,13 @@ from django.db import connections
 from django.db.models.functions import Now
 
 from coordination import distributed_atomic, queue
+from coordination.base.observer.records import Verdict
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.health import queries, server_checks, thresholds
 from coordination.health.api import read_health, reset_health
 from coordination.health.records import Incident
 from coordination.health.types import Cause
 from coordination.management.subcommands import doctor
-from coordination.observing.records import Verdict
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.transactions.block import declarations
 from coordination.transactions.deciding import importing

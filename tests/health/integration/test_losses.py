@@ -9,15 +9,15 @@ from django.core.management import CommandError, call_command
 from django.utils import timezone
 
 from coordination.audit.tables import AuditEntry
+from coordination.base.observer.losses.reports import Loss, LossKind, record_loss
+from coordination.base.observer.losses.tables import LossReport
+from coordination.base.observer.records import Verdict
 from coordination.connections.django_db import database
 from coordination.health import tracker
 from coordination.health.api import read_health
 from coordination.health.losses import acknowledge_loss, read_losses
 from coordination.health.records import Incident
 from coordination.health.types import Cause
-from coordination.observing.losses.reports import Loss, LossKind, record_loss
-from coordination.observing.losses.tables import LossReport
-from coordination.observing.records import Verdict
 from coordination.runtime import clock
 from tests.support.dashboard.users import signed_in
 from tests.support.databases import ALIASES

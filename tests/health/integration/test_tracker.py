@@ -7,6 +7,7 @@ import pytest
 from django.db.models import F
 from django.db.models.functions import Now
 
+from coordination.base.observer.records import Violation
 from coordination.health.api import read_health
 from coordination.health.records import Incident
 from coordination.health.server_checks import database_pool
@@ -19,7 +20,6 @@ from coordination.health.tracker import (
     IncidentTracker,
 )
 from coordination.health.types import Cause, Health, HealthStatus, Problem
-from coordination.observing.records import Violation
 from coordination.runtime import clock
 from coordination.runtime.wakeup import Wakeup
 from tests.support.dashboard import queues

@@ -9,6 +9,7 @@ from django.test import Client, override_settings
 from django.urls import reverse
 
 from coordination import distributed_transaction
+from coordination.base.observer.tables import Event
 from coordination.connections import http
 from coordination.connections.django_db.database import StatementError
 from coordination.exceptions import (
@@ -17,7 +18,6 @@ from coordination.exceptions import (
     TransactionAborted,
     UnknownParticipant,
 )
-from coordination.observing.tables import Event
 from coordination.transactions.branches.http import finish, prepare
 from coordination.transactions.core.types import ActualOutcome, Outcome, Vote
 from coordination.transactions.execution import action_runner

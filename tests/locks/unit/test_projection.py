@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from coordination.base.observer.event_import.streams import StreamCursor, advance_cursor
 from coordination.kernel.events import StoreEvent
 from coordination.locks.core.events import LockEvent
 from coordination.locks.core.types import Resource, ResourceKind
 from coordination.locks.observe.projection import apply, fold, new_record
 from coordination.locks.observe.record_state import LockRecordState, snapshot_data
 from coordination.locks.stores.event_source import LockEventPage, LockStreamEntry
-from coordination.observing.event_import.streams import StreamCursor, advance_cursor
 from tests.support.locks.lock_histories import KEY, History, histories
 
 

@@ -12,13 +12,13 @@ from django.db.backends.signals import connection_created
 from django.db.models.functions import Now
 
 from coordination import queue
+from coordination.base.observer import poller as polling
+from coordination.base.observer import polling_loop
+from coordination.base.observer.poller import Poller
 from coordination.caches.stores.tables import CacheRemoval
 from coordination.connections import read_only_sessions
 from coordination.locks.continuations import scheduler
 from coordination.locks.continuations.tables import Continuation
-from coordination.observing import poller as polling
-from coordination.observing import polling_loop
-from coordination.observing.poller import Poller
 from coordination.queues.bulk.tables import QueueSweep
 from coordination.transactions.recovery import orphans, retention_loop, sweeper
 from coordination.transactions.stores.backends import store

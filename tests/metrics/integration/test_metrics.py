@@ -12,12 +12,12 @@ from prometheus_client.parser import text_string_to_metric_families
 from pytest_django import Settings
 
 from coordination import distributed_transaction
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.rebuild import rebuild
+from coordination.base.observer.records import Verdict
 from coordination.health.api import read_health
 from coordination.metrics import queries
-from coordination.observing.event_log import EventLog
-from coordination.observing.polling_loop import drain
-from coordination.observing.rebuild import rebuild
-from coordination.observing.records import Verdict
 from coordination.queues.observe.records import QueueRecord
 from coordination.transactions.observe.writer import TransactionProjection
 from coordination.transactions.stores.tables import Branch, Transaction

@@ -13,8 +13,8 @@ from pytest_django import Settings
 
 from config.servers import Servers
 from coordination import queue
-from coordination.observing.polling_loop import OUTAGE_ERRORS
-from coordination.observing.records import Violation
+from coordination.base.observer.polling_loop import OUTAGE_ERRORS
+from coordination.base.observer.records import Violation
 from coordination.queues.observe.records import MessageRecord
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.databases import ALIASES

@@ -7,10 +7,9 @@ from django.core.serializers.json import DjangoJSONEncoder
 from django.db import connection
 from django.db.models import Sum
 from django.db.models.functions import Now
-from scenarios import Scenario, concord, eventually, expect
+from scenarios import Scenario, concord, eventually, expect, observer_module
 
 from coordination.models import AlertDelivery, Event, HistoryBucket, Incident
-from coordination.observing.storage.reading import read_events
 
 
 def as_json(rows):
@@ -97,7 +96,9 @@ class EventBatches(Scenario):
         expect(self.through_sql(saved["until"]), saved["events"])
         decoded = [
             [event.at_us, *(getattr(event, name) for name in self.FIELDS)]
-            for event in read_events("default", 0, saved["until"], self.variant)
+            for event in observer_module("storage.reading").read_events(
+                "default", 0, saved["until"], self.variant
+            )
             if not event.actor
         ]
         expect(decoded, saved["events"])

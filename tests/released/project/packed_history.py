@@ -9,10 +9,9 @@ from functools import cache
 
 from django.db import connection
 from monitoring import as_json
-from scenarios import Scenario, expect, reserve, steps
+from scenarios import Scenario, expect, observer_module, reserve, steps
 
 from coordination import distributed_transaction, lock, models, queue
-from coordination.observing.storage.named_events import read_histories
 
 NAMES = [f"routine:{number}" for number in range(16)]
 """Enough for a batch of each kind."""
@@ -115,6 +114,7 @@ class PackedEvents(Scenario):
     def read(self, saved):
         gid = saved["gid"]
         expect(self.through_sql(gid), saved["events"])
-        history = read_histories("default", self.variant, [gid])[gid]
+        events = observer_module("storage.named_events")
+        history = events.read_histories("default", self.variant, [gid])[gid]
         decoded = [[getattr(event, name) for name in self.FIELDS] for event in history]
         expect(decoded, saved["events"])

@@ -17,6 +17,8 @@ import sys
 import threading
 import time
 from contextlib import contextmanager, redirect_stdout
+from importlib import import_module
+from importlib.util import find_spec
 
 import crashes
 import pytest
@@ -109,6 +111,12 @@ def leave_in_doubt(scenario, failpoint):
 def concord(*arguments, **variables):
     """Run a command in the background, without the system checks that `Schema` runs."""
     return running("django", "concord", "--skip-checks", *arguments, **variables)
+
+
+def observer_module(name):
+    """Import one of the observer's modules, whose package has moved in 0.10."""
+    package = "base.observer" if find_spec("coordination.base") else "observing"
+    return import_module(f"coordination.{package}.{name}")
 
 
 def task_worker(backend):

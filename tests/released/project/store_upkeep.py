@@ -2,7 +2,7 @@
 
 import pytest
 from django.db.models.functions import Now
-from scenarios import Scenario, expect, manage
+from scenarios import Scenario, expect, manage, observer_module
 from security import redis_client
 
 from coordination import counter, lock
@@ -46,7 +46,8 @@ class TrimmedStream(Scenario):
 
     def write(self):
         from coordination.management.trimmed_streams import make_trimmer
-        from coordination.observing.trimming import trimmer
+
+        trimmer = observer_module("trimming.trimmer")
 
         for _ in range(self.GRANTS):
             with lock("trimmed"):

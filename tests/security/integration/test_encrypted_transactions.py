@@ -5,7 +5,7 @@ import json
 import pytest
 
 from coordination import DecryptionFailed, InvalidArgument, distributed_transaction
-from coordination.observing.tables import Event
+from coordination.base.observer.tables import Event
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.diagnostics.stuck_transactions import explain_transaction
 from coordination.transactions.execution import action_runner, worker

@@ -10,10 +10,10 @@ from django.urls import reverse
 from django.utils import timezone
 
 from coordination import Saga, TransactionAborted, distributed_transaction, queue
+from coordination.base.observer.polling_loop import drain
 from coordination.locks import task_handlers
 from coordination.locks.continuations import runner
 from coordination.locks.continuations.tables import Continuation
-from coordination.observing.polling_loop import drain
 from coordination.queues.observe.pipeline import make_pruner
 from coordination.queues.observe.records import MessageRecord
 from coordination.runtime.process_identity import identity

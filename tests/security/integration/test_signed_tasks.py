@@ -15,8 +15,8 @@ from django.core.exceptions import ImproperlyConfigured
 
 from coordination import counter, queue, tasks
 from coordination.audit.tables import AuditEntry
-from coordination.celery_support import refusals, replays, routing, signatures
-from coordination.celery_support.tables import HandledCall, RejectedCall
+from coordination.base.celery_api import refusals, replays, routing, signatures
+from coordination.base.celery_api.tables import HandledCall, RejectedCall
 from coordination.exceptions import InvalidArgument
 from coordination.health.checks.signing import check_signing_key, check_signing_on_deploy
 from coordination.health.probes.rejection_inspection import RejectionInspection

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordination.celery_support import task_messages
+from coordination.base.celery_api import task_messages
 from coordination.exceptions import BadSignature, DecryptionFailed
 from coordination.kernel.settings.parser import SettingsError, parse_settings
 from coordination.kernel.signed_envelopes import sender_of, unseal

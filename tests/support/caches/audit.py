@@ -11,6 +11,7 @@ import pytest
 from django.core.cache import caches
 from pytest_django import Settings
 
+from coordination.base.observer.records import Verdict
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.backends.write_migrate import WriteMigrateCache
 from coordination.caches.client import staleness_reporter
@@ -18,7 +19,6 @@ from coordination.caches.core.pubsub_messages import INVALIDATED, notification_p
 from coordination.caches.observe.audited_caches import make_auditor
 from coordination.caches.stores.redis.staleness_reports import ReportStore
 from coordination.caches.stores.redis.store import shard_of
-from coordination.observing.records import Verdict
 from tests.support.waiting import until
 
 

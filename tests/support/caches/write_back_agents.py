@@ -9,10 +9,10 @@ from pathlib import Path
 
 from django.db import connections
 
+from coordination.base.observer.polling_loop import PollIntervals, run_loop
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.client.write_back.flusher import Flusher
 from coordination.exceptions import CoordinationError
-from coordination.observing.polling_loop import PollIntervals, run_loop
 from tests.support.runtime.forked_child import fork
 from tests.support.shop.fixtures import row
 from tests.support.waiting import pass_time

@@ -164,8 +164,8 @@ def sum_up():
 
 
 def search():
-    from coordination.admin_base.task_search import TextCondition
-    from coordination.admin_base.windows import RowWindow
+    from coordination.base.admin.task_search import TextCondition
+    from coordination.base.admin.windows import RowWindow
     from coordination.celery_outbox.operator.listing import count_pending
     from coordination.celery_outbox.operator.message_filter import CeleryFilter
     from coordination.celery_outbox.operator.shown_states import in_states

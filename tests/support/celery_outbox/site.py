@@ -17,8 +17,8 @@ import psycopg
 from kombu import Connection
 
 from coordination import failpoints
+from coordination.base.celery_api.backlog import count_messages
 from coordination.celery_outbox.core.transitions import TRANSITIONS
-from coordination.celery_support.backlog import count_messages
 from tests.released import ROOT
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.rabbitmq_node import Node

@@ -11,17 +11,17 @@ from django.db import connections
 from pytest_django import Settings
 
 from coordination import counter
+from coordination.base.observer.guarantee_checks.store_comparer import CATCH_UPS
+from coordination.base.observer.observer import Observer
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.records import Verdict
+from coordination.base.observer.tables import Event
 from coordination.counters.observe.auditor import CounterAuditor
 from coordination.counters.observe.importer import CounterImporter
 from coordination.counters.observe.records import CounterRecord
 from coordination.counters.observe.store_comparison import CounterComparer
 from coordination.counters.observe.writer import CounterProjection
 from coordination.counters.stores.backends import event_sources, state_readers
-from coordination.observing.guarantee_checks.store_comparer import CATCH_UPS
-from coordination.observing.observer import Observer
-from coordination.observing.polling_loop import drain
-from coordination.observing.records import Verdict
-from coordination.observing.tables import Event
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.deadlines import GENEROUS_S
 from tests.support.observing.observer_steps import committer_of, fold, observer_of, whole_share

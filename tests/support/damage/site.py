@@ -7,7 +7,7 @@ import sys
 import time
 from contextlib import ExitStack, closing, contextmanager
 
-from coordination.observing.guarantee_checks.comparisons import saved_comparisons
+from coordination.base.observer.guarantee_checks.comparisons import saved_comparisons
 from tests.support.damage import stores
 from tests.support.process_trees import frozen_process
 from tests.support.scratch_databases import migrated_template, scratch_database

@@ -9,13 +9,13 @@ from typing import Any
 from django.db.models import F
 
 from coordination import conf, counter, registry
+from coordination.base.observer.cursors import CursorMoved
+from coordination.base.observer.feed import Feed
+from coordination.base.observer.guarantee_checks.comparisons import Comparison, as_evidence
+from coordination.base.observer.records import Verdict, Violation
 from coordination.counters.observe.auditor import VERDICT
 from coordination.counters.observe.records import CounterRecord
 from coordination.counters.observe.writer import CounterProjection
-from coordination.observing.cursors import CursorMoved
-from coordination.observing.feed import Feed
-from coordination.observing.guarantee_checks.comparisons import Comparison, as_evidence
-from coordination.observing.records import Verdict, Violation
 from coordination.transactions.observe.writer import TransactionProjection
 from tests.support.dashboard.users import make_user
 from tests.support.observing.observer_steps import observer_of

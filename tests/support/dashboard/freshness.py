@@ -6,9 +6,9 @@ import pytest
 from django.db import connection
 from django.utils import timezone
 
+from coordination.base.observer.cursors import FEED_CURSOR
+from coordination.base.observer.event_log import new_epoch
 from coordination.models import Cursor
-from coordination.observing.cursors import FEED_CURSOR
-from coordination.observing.event_log import new_epoch
 from dashboard.history.charts import CHARTS
 
 # An observer that a test runs for a few steps would otherwise look stopped some seconds later.

@@ -8,11 +8,11 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from coordination import conf, registry
+from coordination.base.observer.feed import Feed, encode
+from coordination.base.observer.tables import Cursor, Event
 from coordination.kernel.events import StoreEvent as Fact
 from coordination.kernel.timestamps import to_us
 from coordination.locks.observe.records import LockGrant, LockRecord
-from coordination.observing.feed import Feed, encode
-from coordination.observing.tables import Cursor, Event
 from tests.support.dashboard.transactions import observe
 from tests.support.dashboard.users import make_user
 

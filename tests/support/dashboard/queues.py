@@ -10,7 +10,7 @@ import pytest
 from django.contrib.auth.models import User
 
 from coordination import queue
-from coordination.observing.records import Verdict, Violation
+from coordination.base.observer.records import Verdict, Violation
 from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
 from coordination.queues.observe.records import MessageRecord, QueueBucket, QueueRecord
 from dashboard.queues.rows import BUCKET_MS, TOTALS

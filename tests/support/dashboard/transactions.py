@@ -7,9 +7,9 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Self
 
 from coordination import conf, registry
-from coordination.observing.cursors import CursorMoved
-from coordination.observing.feed import Feed
-from coordination.observing.tables import Event
+from coordination.base.observer.cursors import CursorMoved
+from coordination.base.observer.feed import Feed
+from coordination.base.observer.tables import Event
 from coordination.transactions.observe.writer import TransactionProjection
 from tests.support.observing.observer_steps import observer_of
 

@@ -14,8 +14,8 @@ from django.test import override_settings
 
 import coordination
 from coordination import Saga, distributed_transaction, participant
-from coordination.observing.records import Violation
-from coordination.observing.tables import Cursor, Event
+from coordination.base.observer.records import Violation
+from coordination.base.observer.tables import Cursor, Event
 from coordination.transactions import tasks
 from coordination.transactions.observe.records import TransactionRecord
 from coordination.transactions.participants.context import Context

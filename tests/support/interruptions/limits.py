@@ -27,7 +27,7 @@ REQUEST_LIMITS = (
     "coordination.health.monitor.COLD_WAIT_S",
     "coordination.health.tracker.DEADLINE_MS",
     "coordination.metrics.queries.DEADLINE_MS",
-    "coordination.observing.feed.DEADLINE_MS",
+    "coordination.base.observer.feed.DEADLINE_MS",
     "coordination.queues.stores.rabbitmq.publisher.INSPECT_DEADLINE_MS",
     "coordination.transactions.deciding.sessions.REQUEST_S",
     "coordination.transactions.stores.postgresql.store.FINISH_DEADLINE_MS",

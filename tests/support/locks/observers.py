@@ -8,16 +8,16 @@ import pytest
 from pytest_django import Settings
 
 from coordination import lock
+from coordination.base.observer.observer import Observer
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.records import Verdict
+from coordination.base.observer.tables import Event
 from coordination.locks.observe.auditor import LockAuditor
 from coordination.locks.observe.importer import LockImporter
 from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.locks.observe.store_comparison import LockComparer
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import event_sources
-from coordination.observing.observer import Observer
-from coordination.observing.polling_loop import drain
-from coordination.observing.records import Verdict
-from coordination.observing.tables import Event
 from tests.support.connections.own_redis import OwnRedis, as_only_store
 from tests.support.observing.observer_steps import committer_of, fold, observer_of, whole_share
 

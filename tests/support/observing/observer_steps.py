@@ -11,17 +11,17 @@ from django.core.management import call_command
 from django.db import connections
 from django.utils import timezone
 
+from coordination.base.observer.committer import EventCommitter
+from coordination.base.observer.cursors import CursorMoved
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.feed import Feed
+from coordination.base.observer.observer import Observer
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.projections import Projection
+from coordination.base.observer.tables import Event
+from coordination.base.observer.work_share import WorkShare
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
-from coordination.observing.committer import EventCommitter
-from coordination.observing.cursors import CursorMoved
-from coordination.observing.event_log import EventLog
-from coordination.observing.feed import Feed
-from coordination.observing.observer import Observer
-from coordination.observing.polling_loop import drain
-from coordination.observing.projections import Projection
-from coordination.observing.tables import Event
-from coordination.observing.work_share import WorkShare
 
 
 class Steps(Protocol):

@@ -7,9 +7,9 @@ from contextlib import suppress
 from typing import Any
 
 from coordination import conf, distributed_transaction, registry
+from coordination.base.observer.feed import Feed
+from coordination.base.observer.observer import Observer
 from coordination.exceptions import TransactionAborted
-from coordination.observing.feed import Feed
-from coordination.observing.observer import Observer
 from coordination.transactions.observe.writer import TransactionProjection
 from tests.support.observing.observer_steps import observer_of
 from tests.support.transactions import ledger  # noqa: F401 - its participants

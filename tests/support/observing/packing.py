@@ -1,8 +1,8 @@
 """Runs the observer's packers and pruners, and shows what they have packed."""
 
+from coordination.base.observer.pipeline import LoopRole
+from coordination.base.observer.polling_loop import drain
 from coordination.management.subcommands.observe import _make_jobs
-from coordination.observing.pipeline import LoopRole
-from coordination.observing.polling_loop import drain
 from tests.support.observing.observer_steps import run_sql
 
 

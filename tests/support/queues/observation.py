@@ -10,10 +10,10 @@ from django.db import connections
 from pytest_django import DjangoDbBlocker, Settings
 
 from coordination import Message, queue
-from coordination.observing.observer import Observer
-from coordination.observing.polling_loop import drain
-from coordination.observing.records import Verdict
-from coordination.observing.tables import Event
+from coordination.base.observer.observer import Observer
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.records import Verdict
+from coordination.base.observer.tables import Event
 from coordination.queues.observe import pipeline
 from coordination.queues.observe.auditor import QueueAuditor
 from coordination.queues.observe.importer import QueueImporter

@@ -7,9 +7,9 @@ import pytest
 from django.db import connections
 
 from coordination import distributed_transaction
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.records import Verdict, Violation
 from coordination.exceptions import TransactionAborted
-from coordination.observing.polling_loop import drain
-from coordination.observing.records import Verdict, Violation
 from coordination.transactions.observe.auditor import AtomicityAuditor
 from coordination.transactions.observe.records import TransactionRecord
 from coordination.transactions.recovery import retention_loop

@@ -9,9 +9,9 @@ from functools import partial
 import pytest
 from django.db import connection, transaction
 
+from coordination.base.observer.tables import Event
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
-from coordination.observing.tables import Event
 from coordination.transactions.core.types import ROW_REGISTER, BranchBallot, Form, Outcome, Vote
 from coordination.transactions.stores.postgresql.store import BEGIN, DECIDE, VOTE
 from coordination.transactions.stores.tables import Transaction

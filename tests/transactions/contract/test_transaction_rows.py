@@ -8,9 +8,9 @@ from django.db import IntegrityError, connection, transaction
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from coordination.base.observer.tables import Event
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import StatementError
-from coordination.observing.tables import Event
 from coordination.transactions.core import state_machines
 from coordination.transactions.core.saga_order import SagaOrder, Step
 from coordination.transactions.core.state_machines import (

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 import pytest
 
 from coordination import distributed_atomic
-from coordination.observing.poller import Poller
-from coordination.observing.polling_loop import run_poller
+from coordination.base.observer.poller import Poller
+from coordination.base.observer.polling_loop import run_poller
 from coordination.transactions.recovery import dead_callers, sweeper
 from coordination.transactions.stores.tables import Transaction
 from tests.support.connections.pgbouncer import pool

@@ -16,8 +16,8 @@ import pytest
 
 from config.servers import Servers
 from coordination import conf
+from coordination.base.observer.records import Verdict, Violation
 from coordination.consensus.stores.paxos.store import PaxosRegisters
-from coordination.observing.records import Verdict, Violation
 from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.observe.auditor import AtomicityAuditor
 from coordination.transactions.recovery import open_holds, orphans

@@ -8,7 +8,7 @@ import pytest
 from django.db import connections
 
 from config.servers import Servers
-from coordination.observing.records import Verdict, Violation
+from coordination.base.observer.records import Verdict, Violation
 from coordination.transactions.stores.tables import Transaction
 from tests.support.transactions import receipt_participants
 from tests.support.transactions.crashes.crash_run import EVERY_KILL, CrashRun, Kill, sample

@@ -9,8 +9,8 @@ import pytest
 from django.db import connections
 
 from coordination import counter, distributed_transaction
+from coordination.base.observer.records import Violation
 from coordination.exceptions import CoordinationError
-from coordination.observing.records import Violation
 from coordination.queues.participants import message_id
 from coordination.transactions.core.types import Phase
 from coordination.transactions.execution import worker

@@ -4,7 +4,7 @@ import secrets
 
 from celery import Celery
 
-from coordination.celery_support import routing
+from coordination.base.celery_api import routing
 from coordination.connections.celery.broker import broker_of
 from coordination.transactions.core.types import Phase
 from coordination.transactions.messaging import dispatch

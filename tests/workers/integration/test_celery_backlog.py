@@ -6,7 +6,7 @@ import pytest
 from celery import Celery
 
 from config.servers import Servers
-from coordination.celery_support import backlog
+from coordination.base.celery_api import backlog
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.deadlines import within
 from tests.support.waiting import until

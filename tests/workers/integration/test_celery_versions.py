@@ -6,7 +6,7 @@ from threading import Event
 import pytest
 from celery import Celery
 
-from coordination.celery_support import application, routing
+from coordination.base.celery_api import application, routing
 from coordination.connections.celery import compat as celery_compat
 from coordination.health.checks.libraries import (
     check_beat_versions,

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import pytest
 from celery import Celery, chain, chord, group, signature
 
-from coordination.celery_support import routing
+from coordination.base.celery_api import routing
 from coordination.connections.celery import broker as celery_broker
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
 from coordination.runtime import clock, deadlines

@@ -4,7 +4,7 @@ import pytest
 from celery import current_app
 
 from config.servers import Servers
-from coordination.celery_support.backlog import backlog
+from coordination.base.celery_api.backlog import backlog
 from coordination.runtime.retry import RetryBackoff
 from coordination.workers.heartbeats.stores.protocol import RETENTION_S
 from coordination.workers.heartbeats.types import LastHeartbeat, ProcessKind

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
+from coordination.base.observer.event_import.redis_streams import read_streams, timestamp_id
+from coordination.base.observer.event_import.streams import StreamEntry, entry_checksum
 from coordination.connections.redis.store import RedisStore
 from coordination.counters.core.types import CounterReading, TombstoneReading
 from coordination.counters.stores.event_source import (
@@ -26,8 +28,6 @@ from coordination.counters.stores.redis.store import (
 from coordination.kernel.events import parse_event_data
 from coordination.kernel.json_values import INTEGER_MAX
 from coordination.kernel.timestamps import checked_us
-from coordination.observing.event_import.redis_streams import read_streams, timestamp_id
-from coordination.observing.event_import.streams import StreamEntry, entry_checksum
 
 STREAM_KEYS = tuple(f"{shard_prefix(shard)}events" for shard in range(SHARDS))
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 
+from coordination.base.observer.event_import.streams import page_from_rows
 from coordination.counters.core.types import CounterReading, CounterRules
 from coordination.counters.stores.event_source import (
     CounterChangeEvent,
@@ -13,7 +14,6 @@ from coordination.counters.stores.event_source import (
 )
 from coordination.counters.stores.sqlite.store import SqliteCounterStore, read_stored
 from coordination.kernel.timestamps import from_us
-from coordination.observing.event_import.streams import page_from_rows
 
 SHARD = 0
 

@@ -12,6 +12,7 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from coordination.base.observer.event_import.streams import entry_checksum
 from coordination.connections.zookeeper.errors import ZooKeeperRefused
 from coordination.connections.zookeeper.paths import quote_node_name, unquote_node_name
 from coordination.connections.zookeeper.requests import GetChildren, GetData, Stat, Sync
@@ -25,7 +26,6 @@ from coordination.counters.stores.event_source import (
 from coordination.counters.stores.zookeeper.node import CounterNode
 from coordination.counters.stores.zookeeper.store import BATCH, EVENTS_KEPT, ZooKeeperCounterStore
 from coordination.kernel.timestamps import from_us
-from coordination.observing.event_import.streams import entry_checksum
 
 SHARD = 0
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
+from coordination.base.observer.event_import.redis_streams import read_streams, timestamp_id
+from coordination.base.observer.event_import.streams import StreamEntry, entry_checksum
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.locks.core.events import LockEvent, parse_packed
@@ -33,8 +35,6 @@ from coordination.locks.stores.redis.store import (
     shard_of,
     shard_prefix,
 )
-from coordination.observing.event_import.redis_streams import read_streams, timestamp_id
-from coordination.observing.event_import.streams import StreamEntry, entry_checksum
 
 STREAM_KEYS = tuple(f"{shard_prefix(shard)}events" for shard in range(SHARDS))
 TOKEN_MAX = 2**63 - 1

@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from coordination.base.observer.event_import.streams import page_from_rows
 from coordination.connections.sqlite.sidecar import DEADLINE_MS
 from coordination.kernel.settings.values import StoreSettings
 from coordination.kernel.timestamps import from_us
@@ -25,7 +26,6 @@ from coordination.locks.stores.event_source import (
 )
 from coordination.locks.stores.sqlite.lock_state import SELECT_CLAIMS, claim_from_row
 from coordination.locks.stores.sqlite.sidecar import sidecar_of
-from coordination.observing.event_import.streams import page_from_rows
 from coordination.runtime import clock
 
 SHARD = 0

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
+from coordination.base.observer.event_import.streams import entry_checksum
 from coordination.connections.zookeeper.requests import Stat
 from coordination.exceptions import CoordinationError
 from coordination.locks.core.events import SESSION_BOUND, LockEvent
@@ -28,7 +29,6 @@ from coordination.locks.stores.event_source import (
 from coordination.locks.stores.zookeeper.event_log import RawEvent
 from coordination.locks.stores.zookeeper.event_nodes import try_decode_event
 from coordination.locks.stores.zookeeper.store import EVENTS_MAX, ZooKeeperLocks
-from coordination.observing.event_import.streams import entry_checksum
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)

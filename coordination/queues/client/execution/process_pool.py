@@ -25,7 +25,7 @@ from django.core.cache import caches
 from django.db import connections
 
 from coordination import runtime
-from coordination.celery_support import application
+from coordination.base.celery_api import application
 from coordination.connections.django_db import tenants
 from coordination.connections.django_db.deadlines import cancel_running_statement
 from coordination.connections.django_db.lifecycle import KEEP_S

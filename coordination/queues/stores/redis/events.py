@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from coordination.base.observer.event_import.redis_streams import read_streams
+from coordination.base.observer.event_import.streams import StreamEntry, entry_checksum
 from coordination.connections.redis.store import RedisStore
-from coordination.observing.event_import.redis_streams import read_streams
-from coordination.observing.event_import.streams import StreamEntry, entry_checksum
 from coordination.queues.core.events import QueueChange, parse_event
 from coordination.queues.stores.event_source import (
     QueueEventEntry,

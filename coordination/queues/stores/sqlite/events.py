@@ -9,11 +9,11 @@ from dataclasses import replace
 import django.db
 from django.db import connections
 
+from coordination.base.observer.event_import.streams import page_from_rows
 from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.exceptions import StoreUnavailable
 from coordination.kernel.settings.values import StoreSettings
 from coordination.kernel.timestamps import from_us
-from coordination.observing.event_import.streams import page_from_rows
 from coordination.queues.core.events import QueueChange
 from coordination.queues.stores.event_source import QueueEventPage, with_original_checksum
 

@@ -4,10 +4,10 @@ import pytest
 from django.utils import timezone
 from playwright.sync_api import expect
 
+from coordination.base.observer.losses.reports import Loss, LossKind, record_loss
 from coordination.connections.django_db import database
 from coordination.health.losses import read_losses
 from coordination.health.records import Incident
-from coordination.observing.losses.reports import Loss, LossKind, record_loss
 from tests.support.dashboard.browser.looks import take
 from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.users import make_user

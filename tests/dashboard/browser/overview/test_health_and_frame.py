@@ -7,8 +7,8 @@ import pytest
 from django.utils import timezone
 from playwright.sync_api import expect
 
+from coordination.base.observer.records import Verdict
 from coordination.health.records import Incident
-from coordination.observing.records import Verdict
 from dashboard.format.timestamps import now_ms
 from tests.support.dashboard import locks, queues
 from tests.support.dashboard.browser import cache_scenes, counter_scenes

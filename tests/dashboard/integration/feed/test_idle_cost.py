@@ -9,7 +9,7 @@ from django.contrib.auth.backends import ModelBackend
 from django.db import connection, connections
 from django.test.utils import CaptureQueriesContext
 
-from coordination.observing.records import Verdict
+from coordination.base.observer.records import Verdict
 from dashboard import kept_connections, limits
 from dashboard.database import QueryTimeoutError, query_timeout
 from dashboard.event_log import changes, freshness

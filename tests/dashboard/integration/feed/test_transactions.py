@@ -10,9 +10,9 @@ import pytest
 
 from config.servers import Servers
 from coordination import conf, registry
+from coordination.base.observer.cursors import FEED_CURSOR
+from coordination.base.observer.feed import epoch_key, stream_key
 from coordination.models import Cursor
-from coordination.observing.cursors import FEED_CURSOR
-from coordination.observing.feed import epoch_key, stream_key
 from dashboard.limits import PAGE_ROWS
 from tests.support.dashboard import users
 from tests.support.dashboard.transactions import Story, applying, in_doubt, many, observe

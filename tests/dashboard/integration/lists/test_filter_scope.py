@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordination.admin_base import task_search, windows
+from coordination.base.admin import task_search, windows
 from coordination.celery_outbox.operator import message_filter
 from dashboard.database import QueryTimeoutError
 from dashboard.feed.snapshots import read_snapshot

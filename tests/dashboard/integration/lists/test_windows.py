@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 from django.db import connection, transaction
 
-from coordination.admin_base import windows
+from coordination.base.admin import windows
 from coordination.transactions.stores.tables import Transaction
 from dashboard.counters import queries as counter_queries
 from dashboard.counters.rows import COUNTER_GRAMMAR

@@ -12,10 +12,12 @@ from django.db import connection, transaction
 from django.utils import timezone
 
 from coordination import counter, lock, queue
-from coordination.admin_base import windows
 from coordination.audit import verification
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention, record_refusal
+from coordination.base.admin import windows
+from coordination.base.observer.operations import acknowledge
+from coordination.base.observer.records import Violation
 from coordination.celery_outbox.operator import interventions as celery_interventions
 from coordination.django_tasks import periodic
 from coordination.django_tasks.schedule import declarations
@@ -23,8 +25,6 @@ from coordination.django_tasks.schedule.operations import pause_schedule
 from coordination.django_tasks.tables import TaskRow
 from coordination.health.api import read_health
 from coordination.health.causes import Cause
-from coordination.observing.operations import acknowledge
-from coordination.observing.records import Violation
 from coordination.queues import operations as queue_operations
 from coordination.queues import selection
 from coordination.queues.actions import posted_selection

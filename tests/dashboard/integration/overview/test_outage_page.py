@@ -23,7 +23,7 @@ def test_pages_name_the_outage_but_no_address(kind, is_atomic, monkeypatch, capl
     admin = signed_in(make_user("root", is_staff=True, is_superuser=True))
     monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", is_atomic)
     with database_outage(kind), monkeypatch.context() as patch:
-        patch.setattr("coordination.admin_base.outage_page.PING_S", 0.05)
+        patch.setattr("coordination.base.admin.outage_page.PING_S", 0.05)
         pages = [client.get(url) for url in PAGES for client in (admin, Client())]
 
     for page in pages:

@@ -8,7 +8,7 @@ from django.utils import translation
 from django.utils.functional import lazy
 
 from concord_dashboard import panels
-from coordination.observing.records import Verdict, Violation
+from coordination.base.observer.records import Verdict, Violation
 from dashboard.format.timestamps import now_ms
 from dashboard.overview.background_reads import BackgroundReads
 from dashboard.overview.figures import read_figures

@@ -5,7 +5,7 @@ import re
 import pytest
 from django.utils import timezone
 
-from coordination.observing.records import Verdict
+from coordination.base.observer.records import Verdict
 from dashboard.format.guarantee_descriptions import EXCLUSION
 from dashboard.overview.menu import build_menu
 from dashboard.overview.navigation import NAVIGATION_COUNT_KEYS

@@ -8,7 +8,7 @@ import pytest
 from django.core.management import call_command
 
 from coordination import conf, queue, registry
-from coordination.observing.feed import stream_key
+from coordination.base.observer.feed import stream_key
 from coordination.queues import operations
 from coordination.queues.observe.records import MessageRecord
 from coordination.security.redaction import MASK

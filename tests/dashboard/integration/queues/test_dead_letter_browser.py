@@ -9,8 +9,8 @@ import amqp
 import pytest
 
 from coordination import queue
-from coordination.admin_base import windows
 from coordination.audit.tables import AuditEntry
+from coordination.base.admin import windows
 from coordination.queues import operations, selection
 from coordination.queues.bulk import runner
 from coordination.queues.bulk.tables import QueueSweep

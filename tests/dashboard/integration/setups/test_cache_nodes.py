@@ -2,9 +2,9 @@
 
 import pytest
 
+from coordination.base.observer.tables import Event
 from coordination.caches.backends.write_migrate import WriteMigrateCache
 from coordination.caches.observe.records import CacheRecord
-from coordination.observing.tables import Event
 from tests.support.caches.audit import sessions
 from tests.support.dashboard.screens import ada, results
 from tests.support.databases import ALIASES

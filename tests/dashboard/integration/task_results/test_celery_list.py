@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordination.admin_base import task_search, windows
+from coordination.base.admin import task_search, windows
 from coordination.celery_outbox.operator import message_filter, row_texts
 from coordination.celery_outbox.operator.databases import now_us
 from coordination.celery_outbox.stored_failures import StoredFailure

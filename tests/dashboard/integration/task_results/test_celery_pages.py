@@ -5,8 +5,8 @@ import re
 import pytest
 from django.db import connections
 
-from coordination.admin_base import windows
 from coordination.audit.tables import AuditEntry
+from coordination.base.admin import windows
 from coordination.celery_outbox.stored_failures import StoredFailure
 from dashboard.lists import pagination
 from tests.support.celery_outbox.serializers import OWN_JSON, SEALED, Traced, own_serializers

@@ -3,7 +3,7 @@
 import pytest
 from django.db import connection, transaction
 
-from coordination.admin_base import windows
+from coordination.base.admin import windows
 from coordination.django_tasks.operator import recent_runs, scopes, search
 from coordination.django_tasks.operator.states import STATE_LABELS, listed_tasks
 from dashboard.lists import pagination

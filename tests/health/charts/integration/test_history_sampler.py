@@ -10,6 +10,11 @@ from django.core.management import call_command
 from django.db import connections
 from django.db.models import Count, Max, Sum
 
+from coordination.base.observer.cursors import CursorMoved
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.rebuild import rebuild
+from coordination.base.observer.tables import Event
 from coordination.caches.observe.records import CacheBucket
 from coordination.connections.django_db import database
 from coordination.health.charts import sampler
@@ -26,11 +31,6 @@ from coordination.health.charts.records import HistoryBucket
 from coordination.health.charts.sampler import HistorySampler, save_statements
 from coordination.locks.api import lock
 from coordination.locks.observe.records import LockRefusal
-from coordination.observing.cursors import CursorMoved
-from coordination.observing.event_log import EventLog
-from coordination.observing.polling_loop import drain
-from coordination.observing.rebuild import rebuild
-from coordination.observing.tables import Event
 from coordination.queues.observe.records import QueueBucket, QueueRecord
 from coordination.transactions.observe.writer import TransactionProjection
 from tests.support.dashboard import counters, freshness, queues

@@ -11,17 +11,17 @@ import pytest
 from django.core.management import call_command
 
 from coordination import lock, semaphore
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.operations import acknowledge
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.rebuild import rebuild
+from coordination.base.observer.records import Verdict, Violation
+from coordination.base.observer.tables import Cursor, Event
+from coordination.base.observer.verdict_state import VerdictState
 from coordination.locks.observe.checker import LockViolationKind
 from coordination.locks.observe.records import LockRecord, LockWatch
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import lock_store
-from coordination.observing.event_log import EventLog
-from coordination.observing.operations import acknowledge
-from coordination.observing.polling_loop import drain
-from coordination.observing.rebuild import rebuild
-from coordination.observing.records import Verdict, Violation
-from coordination.observing.tables import Cursor, Event
-from coordination.observing.verdict_state import VerdictState
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.locks.observers import (
     an_auditor,

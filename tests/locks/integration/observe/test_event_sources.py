@@ -12,6 +12,11 @@ from django.conf import settings as django_settings
 from pytest_django import Settings
 
 from coordination import barrier, lock, registry, semaphore
+from coordination.base.observer.guarantee_checks.store_comparer import CATCH_UPS
+from coordination.base.observer.losses.tables import LossReport
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.records import Verdict, Violation
+from coordination.base.observer.tables import Cursor, Event
 from coordination.locks.core.types import LockRequest, Resource, ResourceKind
 from coordination.locks.observe.reconciler import LockReconciler
 from coordination.locks.observe.records import LockGrant, LockRecord, LockRefusal
@@ -22,11 +27,6 @@ from coordination.locks.stores.redis.store import keys_of
 from coordination.locks.stores.zookeeper import deleted_nodes, event_log
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from coordination.locks.stores.zookeeper.wait_queue import ClaimQueue
-from coordination.observing.guarantee_checks.store_comparer import CATCH_UPS
-from coordination.observing.losses.tables import LossReport
-from coordination.observing.polling_loop import drain
-from coordination.observing.records import Verdict, Violation
-from coordination.observing.tables import Cursor, Event
 from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
 from tests.support.locks.lock_stores import SQLITE, sqlite_locks
 from tests.support.locks.observers import an_auditor, an_importer, an_observer, observe, record, use

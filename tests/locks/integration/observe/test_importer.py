@@ -9,12 +9,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from coordination import lock
+from coordination.base.observer.polling_loop import PollIntervals, drain, run_loop
+from coordination.base.observer.tables import Cursor, Event
 from coordination.locks.core.types import Resource, ResourceKind
 from coordination.locks.observe.importer import LockImporter
 from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.locks.stores.backends import event_sources
-from coordination.observing.polling_loop import PollIntervals, drain, run_loop
-from coordination.observing.tables import Cursor, Event
 from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.locks.observers import (
     an_importer,

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from coordination import lock
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.rebuild import rebuild
 from coordination.locks.observe.pruner import LockPruner
 from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import lock_store
-from coordination.observing.event_log import EventLog
-from coordination.observing.rebuild import rebuild
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.locks.observers import audit, kinds, observe, own, record, use
 from tests.support.locks.store_requests import held, make_request

@@ -10,15 +10,15 @@ from typing import Any
 import pytest
 
 from coordination import lock, semaphore
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.rebuild import rebuild
+from coordination.base.observer.records import Verdict
+from coordination.base.observer.tables import Event
 from coordination.locks.observe.reconciler import LockReconciler
 from coordination.locks.observe.records import LockDeadlock, LockGrant, LockRecord, LockRefusal
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import lock_store
-from coordination.observing.event_log import EventLog
-from coordination.observing.polling_loop import drain
-from coordination.observing.rebuild import rebuild
-from coordination.observing.records import Verdict
-from coordination.observing.tables import Event
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.locks.observers import (
     an_importer,

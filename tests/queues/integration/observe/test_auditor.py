@@ -15,9 +15,9 @@ from django.core.management import call_command
 from pytest_django import Settings
 
 from coordination import Postpone, queue
+from coordination.base.observer.losses.tables import LossReport
+from coordination.base.observer.records import Verdict, Violation
 from coordination.exceptions import StaleReceipt
-from coordination.observing.losses.tables import LossReport
-from coordination.observing.records import Verdict, Violation
 from coordination.queues.observe.records import MessageRecord, QueueRecord, WatchedMessage
 from coordination.queues.stores.redis.keys import events_key, shard_of
 from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive

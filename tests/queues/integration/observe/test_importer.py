@@ -9,8 +9,8 @@ import pytest
 from django.db import connections
 
 from coordination import queue
-from coordination.observing.polling_loop import PollIntervals, drain, run_loop
-from coordination.observing.tables import Cursor, Event
+from coordination.base.observer.polling_loop import PollIntervals, drain, run_loop
+from coordination.base.observer.tables import Cursor, Event
 from coordination.queues.observe.records import MessageRecord, QueueRecord
 from coordination.queues.stores.backends import event_sources
 from coordination.queues.stores.redis.keys import events_key, shard_of

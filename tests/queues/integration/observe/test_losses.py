@@ -10,8 +10,8 @@ import pytest
 from django.db import connections
 
 from coordination import Message, Postpone, conf, queue, registry
-from coordination.observing.losses.tables import LossReport
-from coordination.observing.records import Violation
+from coordination.base.observer.losses.tables import LossReport
+from coordination.base.observer.records import Violation
 from coordination.queues.observe import continuity
 from coordination.queues.observe.auditor import QueueAuditor
 from coordination.queues.stores.backends import depth_readers, queue_store

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from coordination import Message, queue
+from coordination.base.observer import observer
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.rebuild import rebuild
+from coordination.base.observer.tables import Event
 from coordination.exceptions import StaleReceipt
-from coordination.observing import observer
-from coordination.observing.event_log import EventLog
-from coordination.observing.rebuild import rebuild
-from coordination.observing.tables import Event
 from coordination.queues.observe.records import MessageRecord, QueueRecord
 from coordination.queues.observe.writer import QueueProjection
 from coordination.queues.stores.message_encryption import readable_error

@@ -6,10 +6,10 @@ import pytest
 from pytest_django import Settings
 
 from coordination import queue
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.rebuild import rebuild
+from coordination.base.observer.tables import Event
 from coordination.connections.django_db import database
-from coordination.observing.event_log import EventLog
-from coordination.observing.rebuild import rebuild
-from coordination.observing.tables import Event
 from coordination.queues.observe.pruner import QueuePruner
 from coordination.queues.observe.records import MessageRecord, WatchedMessage
 from coordination.queues.observe.writer import QueueProjection

@@ -6,7 +6,7 @@ import pytest
 from django.db import transaction
 
 from coordination import queue, registry
-from coordination.observing.guarantee_checks.comparisons import TimeBudget
+from coordination.base.observer.guarantee_checks.comparisons import TimeBudget
 from coordination.queues.observe import backlogs, poll_schedule
 from coordination.queues.observe.records import QueueBucket, QueueRecord, QueueWatch
 from coordination.queues.stores.redis.keys import keys_of

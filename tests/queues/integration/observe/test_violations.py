@@ -9,11 +9,11 @@ from collections.abc import Callable
 import pytest
 
 from coordination import queue
-from coordination.observing.losses.tables import LossReport
-from coordination.observing.operations import acknowledge
-from coordination.observing.polling_loop import drain
-from coordination.observing.records import Violation
-from coordination.observing.tables import Event
+from coordination.base.observer.losses.tables import LossReport
+from coordination.base.observer.operations import acknowledge
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.records import Violation
+from coordination.base.observer.tables import Event
 from coordination.queues.observe.checker import QueueViolationKind
 from coordination.queues.stores.redis.keys import keys_of
 from tests.support.connections.own_redis import OwnRedis, own_redis

@@ -3,7 +3,7 @@
 from datetime import UTC, datetime, timedelta
 
 from coordination import counter
-from coordination.observing.records import Verdict
+from coordination.base.observer.records import Verdict
 from tests.support.dashboard.counters import (
     STORE,
     count,

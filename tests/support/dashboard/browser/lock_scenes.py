@@ -2,8 +2,8 @@
 
 from datetime import timedelta
 
+from coordination.base.observer.records import Verdict
 from coordination.locks.observe.records import LockDeadlock, LockRecord, LockRefusal
-from coordination.observing.records import Verdict
 from tests.support.dashboard.locks import Teller, grant, held, now, queued, record
 from tests.support.dashboard.transactions import many, observe
 

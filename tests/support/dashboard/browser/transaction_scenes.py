@@ -2,7 +2,7 @@
 
 from datetime import UTC, datetime, timedelta
 
-from coordination.observing.records import Verdict, Violation
+from coordination.base.observer.records import Verdict, Violation
 from examples.bank import seed_data
 from tests.support.dashboard.transactions import (
     Story,

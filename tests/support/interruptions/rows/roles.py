@@ -10,6 +10,9 @@ from django.utils import timezone
 
 from coordination import counter, lock, queue, tasks
 from coordination.alerts import delivery
+from coordination.base.observer.pipeline import LoopRole, ObserverLoop
+from coordination.base.observer.polling_loop import drain
+from coordination.base.observer.work_share import WorkShare
 from coordination.caches.client import pending_deletions
 from coordination.caches.stores.tables import CacheRemoval
 from coordination.connections.django_db import database
@@ -20,9 +23,6 @@ from coordination.locks.continuations import repository
 from coordination.locks.continuations.scheduler import ContinuationScheduler
 from coordination.management.subcommands import flush, observe
 from coordination.models import AlertDelivery, Incident
-from coordination.observing.pipeline import LoopRole, ObserverLoop
-from coordination.observing.polling_loop import drain
-from coordination.observing.work_share import WorkShare
 from coordination.queues import operations
 from coordination.queues.bulk import runner
 from coordination.queues.outbox import relay

@@ -171,7 +171,7 @@ def by_tenant(schema_context):
 def operators(schema_context):
     from django.contrib.admin import AdminSite
 
-    from coordination.admin_base.model_admins import ReadOnlyAdmin
+    from coordination.base.admin.model_admins import ReadOnlyAdmin
     from coordination.models import Transaction
     from dashboard.web.permissions import can_view
 

@@ -7,7 +7,7 @@ import pytest
 from django.db import connections, transaction
 
 from coordination import conf, distributed_atomic
-from coordination.observing.records import Verdict, Violation
+from coordination.base.observer.records import Verdict, Violation
 from coordination.transactions.block.ending import BlockEnding
 from coordination.transactions.deciding.importing import import_all
 from coordination.transactions.observe.auditor import AtomicityAuditor

@@ -10,8 +10,8 @@ import pytest
 from django.db import DatabaseError, OperationalError, connections, transaction
 
 from coordination import distributed_atomic
+from coordination.base.observer.polling_loop import drain
 from coordination.health.server_checks import database_pool
-from coordination.observing.polling_loop import drain
 from coordination.runtime import clock
 from coordination.transactions.block import unrecorded_endings
 from coordination.transactions.block.decided_commit import DecidedCommit

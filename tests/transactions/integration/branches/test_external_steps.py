@@ -12,7 +12,7 @@ from coordination import (
     distributed_atomic,
     distributed_transaction,
 )
-from coordination.observing.records import Violation
+from coordination.base.observer.records import Violation
 from coordination.transactions import operations
 from coordination.transactions.branches import external_attempts
 from coordination.transactions.observe.auditor import AtomicityAuditor

@@ -10,10 +10,10 @@ from django.core.management import call_command
 from django.db import OperationalError, connections, transaction
 
 from coordination import TCC, Saga, counter, distributed_transaction, participant, queue
+from coordination.base.observer.records import Verdict
 from coordination.exceptions import BoundExceeded, InvalidArgument, QueueFull, StoreUnavailable
 from coordination.kernel.json_values import INTEGER_MAX
 from coordination.models import CounterHold, QueueHold
-from coordination.observing.records import Verdict
 from coordination.transactions.branches import nested_enlistment
 from coordination.transactions.core.types import ActualOutcome, Mode, Outcome, Vote
 from coordination.transactions.participants.context import Context

@@ -14,6 +14,7 @@ from celery import current_app, shared_task
 from django.db import connections, transaction
 
 from coordination import distributed_transaction, participant
+from coordination.base.observer.tables import Event
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
@@ -23,7 +24,6 @@ from coordination.exceptions import (
     TransactionAborted,
     UnknownParticipant,
 )
-from coordination.observing.tables import Event
 from coordination.transactions.api import DistributedTransaction
 from coordination.transactions.participants import registry
 from coordination.transactions.stores.tables import Transaction

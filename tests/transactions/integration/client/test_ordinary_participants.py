@@ -13,7 +13,7 @@ from coordination import (
     distributed_transaction,
     participant,
 )
-from coordination.observing.tables import Event
+from coordination.base.observer.tables import Event
 from tests.support.databases import WITH_LEDGERS
 from tests.support.transactions import ledger
 from tests.support.transactions.result_steps import (

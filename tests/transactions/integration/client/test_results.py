@@ -16,7 +16,7 @@ from coordination import (
     distributed_transaction,
     participant,
 )
-from coordination.observing.tables import Event
+from coordination.base.observer.tables import Event
 from coordination.testing.branch_driver import BranchDriver
 from coordination.transactions.branches import tcc
 from coordination.transactions.core.types import Mode, Outcome

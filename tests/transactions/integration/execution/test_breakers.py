@@ -10,10 +10,10 @@ from django.conf import settings as django_settings
 from pytest_django import Settings
 
 from coordination import distributed_transaction
+from coordination.base.observer.tables import Event
 from coordination.exceptions import TransactionAborted
 from coordination.kernel import circuit_breaker as machine
 from coordination.kernel.circuit_breaker import FAILURES_MAX
-from coordination.observing.tables import Event
 from coordination.transactions import operations
 from coordination.transactions.core.types import BranchWork, Form, Mode, Outcome
 from coordination.transactions.errors import InDoubt

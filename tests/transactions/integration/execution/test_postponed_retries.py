@@ -6,8 +6,8 @@ from functools import partial
 import pytest
 
 from coordination import distributed_transaction
-from coordination.celery_support import application
-from coordination.observing.tables import Event
+from coordination.base.celery_api import application
+from coordination.base.observer.tables import Event
 from coordination.runtime.attempt_context import run_attempt, run_worker_job
 from coordination.transactions.core.types import ATTEMPTS_MAX
 from coordination.transactions.messaging import backpressure, branch_requests

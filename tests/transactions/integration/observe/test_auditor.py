@@ -8,9 +8,9 @@ import pytest
 from django.db import connections
 
 from coordination import conf
+from coordination.base.observer.operations import acknowledge
+from coordination.base.observer.records import Verdict, Violation
 from coordination.exceptions import InvalidArgument
-from coordination.observing.operations import acknowledge
-from coordination.observing.records import Verdict, Violation
 from coordination.transactions.branches import xa
 from coordination.transactions.core.types import (
     BranchWork,

@@ -9,7 +9,7 @@ from django.core.management import call_command
 from django.db import connections
 
 from coordination import conf, distributed_atomic
-from coordination.observing.records import Verdict, Violation
+from coordination.base.observer.records import Verdict, Violation
 from coordination.transactions.block.decided_commit import DecidedCommit
 from coordination.transactions.core import importing as rules
 from coordination.transactions.deciding import importing, recovery

@@ -3,7 +3,7 @@
 import pytest
 
 from coordination import conf
-from coordination.observing.records import Verdict
+from coordination.base.observer.records import Verdict
 from coordination.transactions.deciding.importing import import_all
 from coordination.transactions.observe.auditor import AtomicityAuditor
 from coordination.transactions.stores.tables import CommitRecord, Transaction

@@ -6,12 +6,12 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.db import connection, transaction
 
+from coordination.base.observer.event_log import EventLog
+from coordination.base.observer.rebuild import rebuild
+from coordination.base.observer.storage import record_moves
 from coordination.health.charts import sources
 from coordination.health.charts.buckets import collect
 from coordination.models import Event, Transaction, TransactionRecord, Violation
-from coordination.observing.event_log import EventLog
-from coordination.observing.rebuild import rebuild
-from coordination.observing.storage import record_moves
 from coordination.transactions.observe import event_packer, scans
 from coordination.transactions.observe.writer import TransactionProjection
 from dashboard.event_log.queries import latest_events, transaction_events

@@ -3,10 +3,10 @@
 import pytest
 from django.db import connection, transaction
 
+from coordination.base.observer.guarantee_checks.queries import flag_violated_records
+from coordination.base.observer.storage.reading import EVENTS_BETWEEN
 from coordination.connections.statements import Params
 from coordination.metrics import queries
-from coordination.observing.guarantee_checks.queries import flag_violated_records
-from coordination.observing.storage.reading import EVENTS_BETWEEN
 from coordination.queues.core.types import MessageState
 from coordination.queues.stores.sql_codec import STATE_CONDITIONS
 from coordination.queues.stores.sql_store import PEEK

@@ -3,10 +3,10 @@
 import pytest
 from django.db import transaction
 
+from coordination.base.observer.records import Verdict, Violation
 from coordination.health.api import read_health
 from coordination.health.causes import Cause
 from coordination.models import LossReport
-from coordination.observing.records import Verdict, Violation
 from coordination.transactions import operations
 from coordination.transactions.observe import branch_evidence, rechecker
 from coordination.transactions.observe.auditor import AtomicityAuditor

@@ -9,7 +9,7 @@ from django.urls import reverse
 from django.utils.html import strip_tags
 
 from coordination import distributed_transaction
-from coordination.observing.tables import Event
+from coordination.base.observer.tables import Event
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import WITH_LEDGERS
 

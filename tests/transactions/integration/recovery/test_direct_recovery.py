@@ -9,7 +9,7 @@ from django.core.management import CommandError, call_command
 from django.db import connections
 from django.urls import reverse
 
-from coordination.celery_support import application
+from coordination.base.celery_api import application
 from coordination.health.api import read_health, reset_health, unfinished_commits
 from coordination.transactions import admin, task_handlers
 from coordination.transactions.diagnostics import remaining_work

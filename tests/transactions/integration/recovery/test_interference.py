@@ -11,9 +11,9 @@ import pytest
 from django.core.management import CommandError, call_command
 
 from coordination import distributed_transaction, participant
+from coordination.base.observer.records import Verdict, Violation
+from coordination.base.observer.tables import Event
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, TransactionAborted
-from coordination.observing.records import Verdict, Violation
-from coordination.observing.tables import Event
 from coordination.transactions import operations
 from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.execution import action_runner, worker

@@ -8,9 +8,9 @@ from django.core.management import call_command
 from django.urls import reverse
 
 from coordination import distributed_transaction
+from coordination.base.observer.records import Verdict
 from coordination.exceptions import InvalidArgument, TransactionAborted
 from coordination.models import AuditEntry
-from coordination.observing.records import Verdict
 from coordination.transactions import operations
 from coordination.transactions.execution import completion, worker
 from coordination.transactions.stores.backends import store

@@ -7,8 +7,8 @@ from pytest_django import Settings
 
 from config.servers.ports import free_port
 from coordination import distributed_transaction
+from coordination.base.observer.tables import Event
 from coordination.exceptions import InvalidArgument
-from coordination.observing.tables import Event
 from coordination.transactions import operations
 from coordination.transactions.execution import worker
 from coordination.transactions.recovery import orphans

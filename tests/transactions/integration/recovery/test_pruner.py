@@ -15,9 +15,9 @@ from django.test import override_settings
 
 from config.servers.ports import free_port
 from coordination import distributed_transaction
+from coordination.base.observer.operations import acknowledge
+from coordination.base.observer.records import Verdict, Violation
 from coordination.exceptions import InvalidArgument, OutcomeUnknown
-from coordination.observing.operations import acknowledge
-from coordination.observing.records import Verdict, Violation
 from coordination.transactions import task_handlers, tasks
 from coordination.transactions.execution import worker
 from coordination.transactions.recovery import orphans, retention_loop, sweeper

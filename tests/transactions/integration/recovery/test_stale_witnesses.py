@@ -8,8 +8,8 @@ from django.test import override_settings
 from django.utils import timezone
 
 from coordination import distributed_transaction
+from coordination.base.observer.polling_loop import drain
 from coordination.kernel.transaction_ids import keyed_gid, make_gid
-from coordination.observing.polling_loop import drain
 from coordination.transactions.recovery import stale_witnesses
 from coordination.transactions.recovery.pruner import RetainReason, TransactionPruner
 from coordination.transactions.stores.tables import Barrier, Transaction, Witness

@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
+from coordination.base.observer.records import Violation
 from coordination.exceptions import InvalidArgument
 from coordination.health.api import read_health
 from coordination.health.doctor import health_messages
 from coordination.health.doctor import transactions as probe
-from coordination.observing.records import Violation
 from coordination.transactions import operations, task_handlers
 from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.execution import action_runner, worker

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from coordination import distributed_transaction, failpoints, participant
-from coordination.observing.tables import Event
+from coordination.base.observer.tables import Event
 from coordination.transactions import tasks
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.execution import action_runner, branch_group, worker

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordination.observing.records import Violation
+from coordination.base.observer.records import Violation
 from coordination.transactions.recovery.pruner import RetainReason
 from coordination.transactions.recovery.unobserved_transactions import skip_audits
 from coordination.transactions.stores.tables import Transaction

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from celery import Celery, current_app
 
-from coordination.celery_support import default_routes
+from coordination.base.celery_api import default_routes
 from tests.support.dashboard.workers import forget_workers, known
 from tests.support.databases import ALIASES
 from tests.support.supervisor.projects import ROOT, UserProject, in_background
@@ -98,7 +98,7 @@ APP_OF_A_THREAD = """
 from concurrent.futures import ThreadPoolExecutor
 import orders.{module}
 from celery import current_app
-from coordination.celery_support import application
+from coordination.base.celery_api import application
 
 print(*ThreadPoolExecutor().submit(lambda: (application.has_broker(), current_app.main)).result())
 """
@@ -161,7 +161,7 @@ def test_doctor_does_not_try_celerys_default_broker_for_an_eager_app(tmp_path: P
 NO_BROKER = """
 from celery import signature
 from coordination import InvalidArgument
-from coordination.celery_support import backlog, signatures
+from coordination.base.celery_api import backlog, signatures
 from coordination.transactions.core.types import Phase
 from coordination.transactions.messaging import dispatch
 

@@ -94,7 +94,7 @@ bench: setup servers $(VENV)/.bench ## Measure side by side (ONLY=locks,queues),
 
 soak: test-servers ## Run the full simulations, model checks, crash grids, interruptions, damage, partitions and system soak (MINUTES=60)
 	SIMULATE_SCHEDULES=$$(( $(MINUTES) * 100000 )) SIMULATE_SEED=$(SEED) \
-		$(BIN)/pytest tests/simulator/unit/test_invariants.py --timeout 0 -s
+		$(BIN)/pytest tests/transactions/simulator/unit/test_invariants.py --timeout 0 -s
 	$(SOAK) tests/interruptions -n auto --dist worksteal -p no:randomly
 	$(SOAK) tests/damage -n auto --dist worksteal -p no:randomly
 	SOAK_MINUTES=$(MINUTES) PROPERTY_SEED=$(SEED) COMBINATIONS_SEED=$(SEED) \

@@ -38,7 +38,6 @@ class CoordinationConfig(AppConfig):
     def ready(self) -> None:
         """Set up Celery, and register the checks, signal receivers and every app's participants."""
         # The imports that look unused register checks, receivers and fork hooks.
-        from coordination.audit import groups
         from coordination.connections import fork_resets, hand_over_hooks  # noqa: F401
         from coordination.connections.django_db import application_name, patches, table_format
         from coordination.django_tasks import receivers  # noqa: F401
@@ -55,6 +54,7 @@ class CoordinationConfig(AppConfig):
         from coordination.routers import overrule_routers
         from coordination.runtime import testmode
         from coordination.security import telemetry
+        from coordination.security.audit import groups
         from coordination.transactions.block import listed_databases
 
         telemetry.install()

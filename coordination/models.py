@@ -3,7 +3,6 @@
 from typing import TYPE_CHECKING
 
 from coordination.alerts.tables import AlertDelivery
-from coordination.audit.tables import AuditEntry, AuditHead
 from coordination.base.celery_api.tables import HandledCall, RejectedCall
 from coordination.base.observer.format_table import StorageFormat
 from coordination.base.observer.losses.tables import LossReport, StoreMark
@@ -62,6 +61,7 @@ from coordination.queues.stores.tables import (
     QueueTally,
     QueueWaiter,
 )
+from coordination.security.audit.tables import AuditEntry, AuditHead
 from coordination.security.tables import Failure
 from coordination.transactions.endings.records import CommitCount
 from coordination.transactions.observe.records import RollUp, TransactionRecord

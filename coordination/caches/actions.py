@@ -6,7 +6,6 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionMessage,
@@ -15,6 +14,7 @@ from coordination.base.admin.operator_actions import (
 )
 from coordination.caches import operations
 from coordination.caches.observe.records import CacheRecord
+from coordination.security.audit.actions import Action
 from coordination.translatable import Text, join_sentences
 
 _alias = attrgetter("name")

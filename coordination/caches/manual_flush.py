@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from coordination.audit.api import RunningIntervention
-from coordination.audit.results import ActionCounts
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import Balance, balance
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.exceptions import CoordinationError
+from coordination.security.audit.api import RunningIntervention
+from coordination.security.audit.results import ActionCounts
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

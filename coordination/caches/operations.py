@@ -11,9 +11,6 @@ from typing import Any, Final
 from django.conf import settings
 from django.core.cache import caches
 
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention
-from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
 from coordination.base.admin.reasons import require_actor, require_reason
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.backends.write_back import WriteBackCache
@@ -28,6 +25,9 @@ from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import unknown_message
 from coordination.kernel.text_sanitizer import unstorable_reason
 from coordination.runtime import clock
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention
+from coordination.security.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
 
 logger = logging.getLogger(__name__)
 

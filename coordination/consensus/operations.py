@@ -24,9 +24,6 @@ admission can be repeated.
 import secrets
 from collections.abc import Callable
 
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention, system_user
-from coordination.audit.results import ONE_CHANGE, ActionCounts
 from coordination.consensus.core.reserved_names import VIEW_PREFIX
 from coordination.consensus.core.types import (
     KEEP_FOREVER,
@@ -48,6 +45,9 @@ from coordination.exceptions import (
     StoreUnavailable,
 )
 from coordination.runtime import clock
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention, system_user
+from coordination.security.audit.results import ONE_CHANGE, ActionCounts
 
 
 def retire(

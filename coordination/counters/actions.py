@@ -8,7 +8,6 @@ import secrets
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionInputError,
@@ -19,6 +18,7 @@ from coordination.base.admin.operator_actions import (
 from coordination.counters import operations
 from coordination.counters.operations import DisplayedCounter
 from coordination.kernel.json_values import INTEGER_MAX
+from coordination.security.audit.actions import Action
 
 _OP_ID_CHARS = 64
 

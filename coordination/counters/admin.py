@@ -8,8 +8,6 @@ from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.audit.actions import Action
-from coordination.audit.results import ActionResult
 from coordination.base.admin.columns import AdminColumns
 from coordination.base.admin.health_column import HealthColumnAdmin
 from coordination.base.admin.model_admins import (
@@ -18,6 +16,8 @@ from coordination.base.admin.model_admins import (
 from coordination.base.admin.operator_actions import ActionAttempt, ActionInputError
 from coordination.counters.observe.record_lookups import STORED_STATE, total_writes
 from coordination.counters.observe.records import CounterRecord
+from coordination.security.audit.actions import Action
+from coordination.security.audit.results import ActionResult
 
 COUNTER = AdminColumns(
     {

@@ -5,8 +5,6 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from coordination import registry
-from coordination.audit.actions import Action
-from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
 from coordination.counters.client.aio import in_thread
 from coordination.counters.client.rate_limits import RateLimit, Window, make_rate_limit, make_window
 from coordination.counters.client.validation import (
@@ -44,6 +42,8 @@ from coordination.kernel.iterables import list_of
 from coordination.kernel.names import Name
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.text_sanitizer import bounded_text
+from coordination.security.audit.actions import Action
+from coordination.security.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
 
 
 class Counter:

@@ -4,9 +4,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
-from coordination.audit.actions import Action
-from coordination.audit.api import RunningIntervention, intervention
 from coordination.base.admin.reasons import require_actor, require_reason
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import RunningIntervention, intervention
 
 
 @contextmanager

@@ -11,12 +11,12 @@ from dataclasses import dataclass
 
 from django.utils.translation import gettext as _
 
-from coordination.audit.actions import Action
-from coordination.audit.results import ONE_CHANGE
 from coordination.base.admin.error_messages import NOTHING_DONE
 from coordination.counters.api import Counter, counter
 from coordination.counters.interventions import manual_change
 from coordination.exceptions import ConflictError, InvalidArgument
+from coordination.security.audit.actions import Action
+from coordination.security.audit.results import ONE_CHANGE
 
 logger = logging.getLogger(__name__)
 

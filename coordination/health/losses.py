@@ -10,9 +10,6 @@ from operator import itemgetter
 from typing import Any, Final
 
 from coordination import conf
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention
-from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
 from coordination.base.admin.reasons import require_actor, require_reason
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
@@ -25,6 +22,9 @@ from coordination.health.sql import sql_ms
 from coordination.health.types import Cause, Problem
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.text_sanitizer import note_text
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention
+from coordination.security.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
 
 _READ: Final = f"""
 SELECT to_json(report)::text FROM (

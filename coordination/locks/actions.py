@@ -4,7 +4,6 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionMessage,
@@ -13,6 +12,7 @@ from coordination.base.admin.operator_actions import (
 )
 from coordination.locks import operations
 from coordination.locks.operations import GRACE_S, ExpectedLockState
+from coordination.security.audit.actions import Action
 
 _TOKENS_MAX = 10_000
 _TOKEN_DIGITS = 20

@@ -10,8 +10,6 @@ from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.audit.actions import Action
-from coordination.audit.results import ActionResult
 from coordination.base.admin.columns import EMPTY, AdminColumns, display_value
 from coordination.base.admin.durations import duration, span
 from coordination.base.admin.health_column import HealthColumnAdmin
@@ -22,6 +20,8 @@ from coordination.base.admin.model_admins import (
 from coordination.base.admin.operator_actions import ActionAttempt
 from coordination.locks.observe.record_lookups import IN_USE_OR_VIOLATED, has_name, held_duration
 from coordination.locks.observe.records import LockGrant, LockRecord
+from coordination.security.audit.actions import Action
+from coordination.security.audit.results import ActionResult
 from coordination.translatable import Text
 
 _ENDS = {

@@ -6,9 +6,6 @@ from contextlib import nullcontext, suppress
 from typing import Any, Never
 
 from coordination import registry
-from coordination.audit.actions import Action
-from coordination.audit.api import RunningIntervention, intervention
-from coordination.audit.results import ActionCounts
 from coordination.exceptions import CoordinationError
 from coordination.kernel import durations
 from coordination.kernel.names import Name
@@ -28,6 +25,9 @@ from coordination.locks.core.types import RESULT_TTL_MS, Resource, ResourceKind
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.protocol import LockStore
 from coordination.runtime.process_identity import identity
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import RunningIntervention, intervention
+from coordination.security.audit.results import ActionCounts
 
 
 class Lock(BaseLock):

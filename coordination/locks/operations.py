@@ -14,9 +14,6 @@ from dataclasses import dataclass
 from django.utils.translation import gettext as _
 
 from coordination import registry
-from coordination.audit.actions import Action
-from coordination.audit.api import RunningIntervention, intervention, system_user
-from coordination.audit.results import ONE_CHANGE, ActionCounts
 from coordination.base.admin.error_messages import NOTHING_DONE
 from coordination.base.admin.reasons import require_actor, require_reason
 from coordination.exceptions import InvalidArgument, NotOwner, OutcomeUnknown, StoreUnavailable
@@ -25,6 +22,9 @@ from coordination.locks.api import lock
 from coordination.locks.client.options import validate_resource
 from coordination.locks.core.types import LockInfo, ResourceKind
 from coordination.locks.stores.backends import aliases_in_use, lock_store
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import RunningIntervention, intervention, system_user
+from coordination.security.audit.results import ONE_CHANGE, ActionCounts
 
 logger = logging.getLogger(__name__)
 

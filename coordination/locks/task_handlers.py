@@ -6,9 +6,6 @@ from dataclasses import replace
 from typing import Any
 
 from coordination import conf, registry
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention
-from coordination.audit.results import ActionCounts
 from coordination.base.celery_api import signatures
 from coordination.exceptions import InvalidArgument, NotOwner
 from coordination.kernel import durations, names
@@ -38,6 +35,9 @@ from coordination.locks.core.types import (
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.protocol import LockStore
 from coordination.runtime.retry import retry_if_unknown
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention
+from coordination.security.audit.results import ActionCounts
 
 OPTIONS = ("ttl", "wait", "shared", "using", "owner", "metadata")
 

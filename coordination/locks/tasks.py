@@ -1,9 +1,9 @@
 """The Celery tasks for locks. Their names are stable, they use JSON, and each is safe to retry."""
 
-from coordination.audit.actions import Action
 from coordination.base.celery_api.json_tasks import json_task
 from coordination.locks import task_handlers
 from coordination.locks.continuations.runner import run_granted
+from coordination.security.audit.actions import Action
 
 __all__ = ["acquire", "force_release", "info", "release", "renew", "run_granted", "run_locked"]
 

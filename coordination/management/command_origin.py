@@ -3,8 +3,8 @@
 import os
 from contextlib import AbstractContextManager
 
-from coordination.audit.api import origin
 from coordination.runtime.process_identity import identity
+from coordination.security.audit.api import origin
 
 
 def command_origin() -> AbstractContextManager[None]:

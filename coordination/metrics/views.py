@@ -8,11 +8,11 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
 from coordination import conf
-from coordination.audit.permissions import VIEW_DASHBOARD, may_view
 from coordination.connections.django_db.database import UNREACHABLE
 from coordination.exceptions import NotSupportedByStore
 from coordination.metrics.collector import Collector
 from coordination.optional_packages import PROMETHEUS
+from coordination.security.audit.permissions import VIEW_DASHBOARD, may_view
 
 with PROMETHEUS.needed_by("The metrics view"):
     from prometheus_client.exposition import choose_encoder

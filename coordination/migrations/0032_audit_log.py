@@ -1,6 +1,6 @@
 """Adds the audit log, and the triggers that make it append-only.
 
-Earlier interventions are copied into it after `migrate`, by `coordination.audit.importer`.
+Earlier interventions are copied into it after `migrate`, by `coordination.security.audit.importer`.
 """
 
 from pathlib import Path

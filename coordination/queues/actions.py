@@ -9,8 +9,6 @@ from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
-from coordination.audit.actions import Action
-from coordination.audit.results import ActionResult
 from coordination.base.admin.error_messages import describe_error
 from coordination.base.admin.operator_actions import (
     ActionAttempt,
@@ -30,6 +28,8 @@ from coordination.queues.observe.records import QueueRecord
 from coordination.queues.operations import BULK_ACTIONS, BulkRequest, QueueRef
 from coordination.queues.result_texts import describe_progress, describe_selection
 from coordination.queues.selection import Selection, apply, preview
+from coordination.security.audit.actions import Action
+from coordination.security.audit.results import ActionResult
 from coordination.translatable import Text
 
 

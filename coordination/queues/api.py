@@ -8,7 +8,6 @@ from datetime import datetime
 from typing import Any, Never
 
 from coordination import conf, registry
-from coordination.audit.actions import Action
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.iterables import list_of
@@ -58,6 +57,7 @@ from coordination.queues.stores.declaration_cache import get_declaration, redecl
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime.shutdown import stop_on_signal
 from coordination.runtime.waits import clean_up_if_interrupted
+from coordination.security.audit.actions import Action
 
 __all__ = ["Delivery", "Queue", "Receipts", "decode_body", "queue"]
 

@@ -8,7 +8,6 @@ from dataclasses import replace
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionInputError,
@@ -19,6 +18,7 @@ from coordination.base.admin.operator_actions import (
 from coordination.queues import operations
 from coordination.queues.actions import queue_ref
 from coordination.queues.operations import QueueRef
+from coordination.security.audit.actions import Action
 
 
 def _unavailable(attempt: ActionAttempt) -> ActionMessage:

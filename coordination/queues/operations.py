@@ -15,9 +15,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from coordination import conf
-from coordination.audit.actions import Action
-from coordination.audit.api import RunningIntervention, intervention
-from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
 from coordination.base.admin.reasons import require_actor, require_reason
 from coordination.connections.django_db.deadlines import translate_timeouts
 from coordination.connections.django_db.errors import DatabaseOutcomeUnknown, DatabaseUnavailable
@@ -36,6 +33,9 @@ from coordination.queues.core.types import (
     QueueStats,
 )
 from coordination.queues.stores.declaration_cache import get_declaration
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import RunningIntervention, intervention
+from coordination.security.audit.results import ONE_CHANGE, ONE_SKIPPED, ActionCounts
 
 logger = logging.getLogger(__name__)
 

@@ -14,7 +14,6 @@ from typing import Final
 
 from django.core import signing
 
-from coordination.audit.results import ActionCounts
 from coordination.base.admin.reasons import require_actor, require_reason
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.queues import operations
@@ -29,6 +28,7 @@ from coordination.queues.core.types import (
     ScannedMessage,
 )
 from coordination.queues.operations import BULK_ACTIONS, BulkRequest, QueueRef
+from coordination.security.audit.results import ActionCounts
 from coordination.security.redaction import redact_text
 
 SCAN_MAX: Final = 250_000

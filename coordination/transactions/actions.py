@@ -6,7 +6,6 @@ from django.utils.text import format_lazy
 from django.utils.translation import get_language, ngettext_lazy
 from django.utils.translation import gettext_lazy as _
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionInputError,
@@ -15,6 +14,7 @@ from coordination.base.admin.operator_actions import (
     operator_action,
     posted_number,
 )
+from coordination.security.audit.actions import Action
 from coordination.transactions import operations
 from coordination.transactions.diagnostics.remaining_work import RemainingWork, RemainingWorkCheck
 from coordination.transactions.recovery import manual_steps, uncertain_pivots

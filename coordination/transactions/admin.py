@@ -15,7 +15,6 @@ from django.utils.translation import get_language, ngettext_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
-from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.base.admin.columns import AdminColumns
 from coordination.base.admin.model_admins import (
     InterventionAdmin,
@@ -23,6 +22,7 @@ from coordination.base.admin.model_admins import (
     StatusFilter,
 )
 from coordination.exceptions import StoreUnavailable
+from coordination.security.audit.permissions import VIEW_DASHBOARD
 from coordination.security.hidden_values import SecretFinder
 from coordination.security.redaction import shown_as
 from coordination.transactions.core import late_finishes

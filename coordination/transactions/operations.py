@@ -9,15 +9,15 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
-from coordination.audit.actions import Action
-from coordination.audit.api import RunningIntervention, intervention
-from coordination.audit.results import ONE_CHANGE, ActionCounts
 from coordination.base.admin.reasons import require_actor, require_reason
 from coordination.connections.django_db import atomic_blocks, database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import is_gid
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import RunningIntervention, intervention
+from coordination.security.audit.results import ONE_CHANGE, ActionCounts
 from coordination.transactions.core.live_commit import LiveCommit
 from coordination.transactions.core.types import OPERATOR_REASON, Outcome
 from coordination.transactions.deciding import interventions, lookup

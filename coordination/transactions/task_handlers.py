@@ -3,9 +3,6 @@
 from collections.abc import Sequence
 from typing import Any
 
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention
-from coordination.audit.results import ActionCounts
 from coordination.base.celery_api import callers, signatures
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.exceptions import InvalidArgument, NotPermitted
@@ -13,6 +10,9 @@ from coordination.kernel import typed_values
 from coordination.kernel.names import name_text
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import is_gid
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention
+from coordination.security.audit.results import ActionCounts
 from coordination.security.redaction import redact
 from coordination.transactions.api import distributed_transaction
 from coordination.transactions.core.live_commit import LiveCommit

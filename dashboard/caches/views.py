@@ -8,12 +8,12 @@ from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from coordination.audit.actions import Action
 from coordination.caches import operations
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.operations import KeyLocations
 from coordination.caches.unwritten_keys import WriteProgress, write_progress
 from coordination.exceptions import CoordinationError
+from coordination.security.audit.actions import Action
 
 from ..database import QueryTimeoutError
 from ..event_log.failures import recent_failures

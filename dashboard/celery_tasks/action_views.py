@@ -7,7 +7,6 @@ from functools import cache, partial
 from django.http import HttpRequest
 from django.utils.translation import gettext as _
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import ActionAttempt
 from coordination.base.admin.task_actions import TaskSelection, audit_name, posted_task_ids
 from coordination.celery_outbox.operator import actions
@@ -15,6 +14,7 @@ from coordination.celery_outbox.operator.interventions import AUDIT_OBJECT
 from coordination.celery_outbox.operator.listing import eligible_rows, to_selection
 from coordination.celery_outbox.operator.message_filter import describe_omissions
 from coordination.celery_outbox.row_changes import messages
+from coordination.security.audit.actions import Action
 
 from ..lists.filters import parse_filter
 from ..package import reverse_page

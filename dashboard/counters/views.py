@@ -11,12 +11,12 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
-from coordination.audit.actions import Action
-from coordination.audit.results import ActionResult
 from coordination.base.admin.history_pages import HistoryCursor
 from coordination.base.admin.operator_actions import ActionAttempt, confirmation_text
 from coordination.counters import actions
 from coordination.counters.core.events import counter_key
+from coordination.security.audit.actions import Action
+from coordination.security.audit.results import ActionResult
 
 from ..database import QueryTimeoutError
 from ..event_log.freshness import read_freshness

@@ -19,12 +19,12 @@ import django.db
 from django.db import connections
 
 from coordination import conf
-from coordination.audit.tables import AuditEntry
 from coordination.base.observer.cursors import FEED_CURSOR
 from coordination.connections.django_db.deadlines import custom_deadline
 from coordination.health.charts.sampler import TIME_CURSOR
 from coordination.health.queries import OBSERVER, parse_observer
 from coordination.kernel.timestamps import from_us
+from coordination.security.audit.tables import AuditEntry
 
 from .. import limits
 from ..database import QueryTimeoutError, is_table_unreadable, query_timeout

@@ -4,8 +4,8 @@ from typing import Final
 
 from django.contrib import messages
 
-from coordination.audit.actions import EntryStatus
 from coordination.base.admin.audit_labels import RESULT_LABELS
+from coordination.security.audit.actions import EntryStatus
 from coordination.translatable import Text
 
 # status → (icon, hue)

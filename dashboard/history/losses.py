@@ -9,12 +9,12 @@ from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import ActionAttempt, ActionMessage, operator_action
 from coordination.health.abandoned.history import MOVE_ID_PREFIX
 from coordination.health.losses import acknowledge_loss, read_losses, read_moves
 from coordination.health.object_names import name_in
 from coordination.health.rules.loss_problems import KINDS, lost_text
+from coordination.security.audit.actions import Action
 
 from ..format.links import object_url
 from ..package import reverse_page

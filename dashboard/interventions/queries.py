@@ -9,12 +9,12 @@ from typing import Any, Final
 from django.db.models import Case, F, Q, QuerySet, TextField, Value, When
 from django.utils.translation import gettext_lazy as _
 
-from coordination.audit.actions import Action
-from coordination.audit.tables import EntryStatus
 from coordination.base.admin.audit_labels import ACTION_LABELS, ENTRY_POINT_LABELS, RESULT_LABELS
 from coordination.base.admin.audit_log import ACTION_FIELDS, REJECTED, audited_actions
 from coordination.base.admin.audit_trail import actions_mentioning
 from coordination.health.object_names import name_in
+from coordination.security.audit.actions import Action
+from coordination.security.audit.tables import EntryStatus
 
 from ..lists.conditions import any_of, filter_to_q, time_at
 from ..lists.export import time_value

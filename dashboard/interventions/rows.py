@@ -9,9 +9,9 @@ from typing import Any, Final, Self
 
 from django.urls import NoReverseMatch
 
-from coordination.audit.actions import Action
 from coordination.base.admin.audit_labels import ACTION_LABELS, ENTRY_POINT_LABELS
 from coordination.counters.core.events import counter_key
+from coordination.security.audit.actions import Action
 from coordination.security.redaction import redact_record, redact_text
 from coordination.translatable import Text
 

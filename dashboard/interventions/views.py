@@ -9,8 +9,8 @@ from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_http_methods
 
-from coordination.audit.permissions import VIEW_AUDIT_LOG, may_view
 from coordination.base.admin.access import missing_permission
+from coordination.security.audit.permissions import VIEW_AUDIT_LOG, may_view
 
 from ..lists.views import ListPage
 from ..web.permissions import viewer_required

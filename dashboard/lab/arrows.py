@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 
 from django.utils.translation import pgettext
 
-from coordination.simulator.events import EventKind, TraceEvent
-from coordination.simulator.faults import FaultKind
+from coordination.transactions.simulator.events import EventKind, TraceEvent
+from coordination.transactions.simulator.faults import FaultKind
 
 from .lanes import ACCEPTORS, COORDINATOR, LOG, LaneScheme, participant_lane, participant_number
 from .trace_summary import NO_CONNECTION, DisplayedEvent

@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from django.utils.translation import gettext as _
 from django.utils.translation import pgettext
 
-from coordination.simulator.events import EventKind, TraceEvent
-from coordination.simulator.faults import FAULTS_END_US, FaultKind
+from coordination.transactions.simulator.events import EventKind, TraceEvent
+from coordination.transactions.simulator.faults import FAULTS_END_US, FaultKind
 
 from ..format.humanize import micros
 from .arrows import step_name

@@ -12,11 +12,11 @@ from urllib.parse import urlencode
 
 from django.utils.translation import gettext as _
 
-from coordination.simulator import fault_syntax
-from coordination.simulator.default_scenario import DefaultScenario
-from coordination.simulator.faults import Fault, FaultSpace
-from coordination.simulator.protocols import ADAPTERS, adapter
-from coordination.simulator.run import ProtocolAdapter, SimulationRun, run
+from coordination.transactions.simulator import fault_syntax
+from coordination.transactions.simulator.default_scenario import DefaultScenario
+from coordination.transactions.simulator.faults import Fault, FaultSpace
+from coordination.transactions.simulator.protocols import ADAPTERS, adapter
+from coordination.transactions.simulator.run import ProtocolAdapter, SimulationRun, run
 
 from .fault_texts import invalid_fault_text
 from .shared_faults import CLASSIC, CLASSIC_HOPS_US, SharedFault, aim_shared_fault

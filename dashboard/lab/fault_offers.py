@@ -6,9 +6,9 @@ from typing import Final
 
 from django.utils.translation import gettext as _
 
-from coordination.simulator.events import EventKind, TraceEvent
-from coordination.simulator.fault_syntax import format_fault
-from coordination.simulator.faults import FAULTS_END_US, Fault, FaultKind, FaultSpace
+from coordination.transactions.simulator.events import EventKind, TraceEvent
+from coordination.transactions.simulator.fault_syntax import format_fault
+from coordination.transactions.simulator.faults import FAULTS_END_US, Fault, FaultKind, FaultSpace
 
 from .lanes import participant_number, title_of
 

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from django.utils.translation import gettext as _
 
-from coordination.simulator.events import TraceEvent
-from coordination.simulator.fault_syntax import FaultRule, InvalidFault
-from coordination.simulator.faults import Fault, FaultKind
+from coordination.transactions.simulator.events import TraceEvent
+from coordination.transactions.simulator.fault_syntax import FaultRule, InvalidFault
+from coordination.transactions.simulator.faults import Fault, FaultKind
 
 from ..format.humanize import micros
 from .lanes import LaneScheme, title_of

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from coordination.simulator.events import EventKind, TraceEvent
-from coordination.simulator.faults import FaultKind
+from coordination.transactions.simulator.events import EventKind, TraceEvent
+from coordination.transactions.simulator.faults import FaultKind
 
 from .arrows import LabArrow, step_name
 from .bars import LabBar, state_looks

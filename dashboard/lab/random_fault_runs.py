@@ -9,10 +9,10 @@ import threading
 from dataclasses import dataclass
 from typing import Final
 
-from coordination.simulator.many_seeds import Campaign, run_campaign
-from coordination.simulator.protocols import adapter
-from coordination.simulator.run import SimulationRun
-from coordination.simulator.shrinker import shrink
+from coordination.transactions.simulator.many_seeds import Campaign, run_campaign
+from coordination.transactions.simulator.protocols import adapter
+from coordination.transactions.simulator.run import SimulationRun
+from coordination.transactions.simulator.shrinker import shrink
 
 SCHEDULES: Final = 1_000
 """The number of simulated runs per protocol. The slowest protocol needs about 1 s of CPU time."""

@@ -12,9 +12,9 @@ from dataclasses import replace
 from enum import StrEnum
 from typing import Final
 
-from coordination.simulator.events import EventKind, TraceEvent
-from coordination.simulator.faults import BY_TIME, Fault, FaultKind
-from coordination.simulator.run import SimulationRun
+from coordination.transactions.simulator.events import EventKind, TraceEvent
+from coordination.transactions.simulator.faults import BY_TIME, Fault, FaultKind
+from coordination.transactions.simulator.run import SimulationRun
 
 from .lanes import CLASSIC_COORDINATOR, LOG
 

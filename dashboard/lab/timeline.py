@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from coordination.simulator.events import TraceEvent
-from coordination.simulator.faults import FaultKind
+from coordination.transactions.simulator.events import TraceEvent
+from coordination.transactions.simulator.faults import FaultKind
 
 from .arrows import LabArrow, literal_arrows, message_names, textbook_arrows
 from .bars import LabBar, bar_labels, fault_end_us, lane_bars, state_looks

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from coordination.simulator.events import EventKind, TraceEvent
-from coordination.simulator.faults import BY_MESSAGE, BY_STEP, Fault, FaultKind
-from coordination.simulator.run import SimulationRun
+from coordination.transactions.simulator.events import EventKind, TraceEvent
+from coordination.transactions.simulator.faults import BY_MESSAGE, BY_STEP, Fault, FaultKind
+from coordination.transactions.simulator.run import SimulationRun
 
 from .lanes import CLASSIC_COORDINATOR, LOG, participant_number
 

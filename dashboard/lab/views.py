@@ -10,9 +10,9 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
-from coordination.simulator import fault_syntax
-from coordination.simulator.events import EventKind
-from coordination.simulator.run import SimulationRun
+from coordination.transactions.simulator import fault_syntax
+from coordination.transactions.simulator.events import EventKind
+from coordination.transactions.simulator.run import SimulationRun
 from coordination.translatable import Text
 
 from ..web.page import render_page

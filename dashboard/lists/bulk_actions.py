@@ -10,11 +10,11 @@ from typing import Final
 from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
-from coordination.audit.actions import EntryStatus
-from coordination.audit.results import ActionResult
 from coordination.base.admin import result_messages
 from coordination.exceptions import CoordinationError
 from coordination.runtime.clock import monotonic
+from coordination.security.audit.actions import EntryStatus
+from coordination.security.audit.results import ActionResult
 from coordination.translatable import Text
 
 from ..format.action_results import result_badge

@@ -13,12 +13,12 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
-from coordination.audit.actions import Action, EntryStatus
-from coordination.audit.results import ActionResult
 from coordination.base.admin.history_pages import HistoryCursor
 from coordination.base.admin.operator_actions import ActionAttempt, ActionInputError
 from coordination.locks import actions
 from coordination.locks.operations import GRACE_S
+from coordination.security.audit.actions import Action, EntryStatus
+from coordination.security.audit.results import ActionResult
 
 from ..event_log.failures import recent_failures
 from ..event_log.freshness import read_freshness

@@ -10,11 +10,11 @@ from django.http import HttpRequest, HttpResponse
 from django.urls import NoReverseMatch
 from django.utils.translation import gettext as _
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import ActionAttempt
 from coordination.base.admin.reveal import audited_reveal
 from coordination.exceptions import CoordinationError
 from coordination.kernel.text_sanitizer import unstorable_reason
+from coordination.security.audit.actions import Action
 from coordination.security.redaction import redact, revealed
 
 from ..package import reverse_page

@@ -13,8 +13,6 @@ from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST
 
-from coordination.audit.actions import Action
-from coordination.audit.results import ActionResult
 from coordination.base.admin.error_messages import states_no_effect
 from coordination.base.admin.operator_actions import (
     ActionAttempt,
@@ -33,6 +31,8 @@ from coordination.queues.selection import (
     PickOutcome,
     encode_previewed,
 )
+from coordination.security.audit.actions import Action
+from coordination.security.audit.results import ActionResult
 
 from ..format.links import queue_url
 from ..format.timestamps import now_ms

@@ -11,7 +11,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import ActionAttempt
 from coordination.django_tasks.message_tasks import MessageTask, find_tasks, task_in_body
 from coordination.exceptions import CoordinationError
@@ -21,6 +20,7 @@ from coordination.queues.core.choices import MessageRecordState
 from coordination.queues.core.types import BATCH_MAX, PeekedMessage
 from coordination.queues.observe.projection import HISTORY_LENGTH
 from coordination.queues.operations import QueueRef
+from coordination.security.audit.actions import Action
 
 from ..event_log.failures import recent_failures
 from ..format.links import message_url, queue_url

@@ -10,10 +10,10 @@ from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_safe
 
-from coordination.audit.actions import Action
 from coordination.django_tasks.message_tasks import find_tasks
 from coordination.queues.declared_consumers import declared_consumers
 from coordination.queues.operations import QueueRef
+from coordination.security.audit.actions import Action
 
 from ..database import QueryTimeoutError
 from ..event_log.freshness import read_freshness

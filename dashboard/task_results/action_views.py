@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from django.http import HttpRequest
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import ActionAttempt
 from coordination.base.admin.task_actions import TaskSelection, audit_name, posted_task_ids
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator import actions
 from coordination.django_tasks.operator.selection import select_tasks, tasks_with_ids
 from coordination.django_tasks.schedule import actions as schedule_actions
+from coordination.security.audit.actions import Action
 
 from ..lists.filters import parse_filter
 from ..package import reverse_page

@@ -9,11 +9,11 @@ from django.db import DatabaseError
 from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import ActionAttempt, ActionInputError, OperatorAction
 from coordination.base.admin.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.base.admin.task_actions import TaskChange, TaskSelection
 from coordination.connections.django_db.deadlines import statement_deadlines
+from coordination.security.audit.actions import Action
 
 from ..database import QueryTimeoutError, query_timeout
 from ..lists.filters import FilterError

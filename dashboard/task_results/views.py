@@ -11,12 +11,12 @@ from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_safe
 
-from coordination.audit.actions import Action
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks.configured_backends import TaskBackends, task_backends
 from coordination.django_tasks.operator.states import STATE_LABELS
 from coordination.django_tasks.operator.task_groups import GroupAddress, read_group
 from coordination.exceptions import CoordinationError
+from coordination.security.audit.actions import Action
 
 from ..database import QueryTimeoutError, records_alias
 from ..format.links import message_url, queue_url

@@ -11,11 +11,11 @@ from django.utils.translation import get_language, gettext_lazy, ngettext
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import ActionAttempt, confirmation_text
 from coordination.connections.django_db.database import StatementError
 from coordination.exceptions import CoordinationError
 from coordination.kernel.transaction_ids import is_gid
+from coordination.security.audit.actions import Action
 from coordination.security.encryption import HIDDEN
 from coordination.transactions import actions
 from coordination.transactions.core.block_wording import in_block_terms

@@ -12,11 +12,11 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 from django.views.decorators.http import require_safe
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import ActionAttempt, ActionMessage, operator_action
 from coordination.base.observer.guarantee_checks.comparisons import BATCH_WITHIN_S
 from coordination.base.observer.operations import acknowledge as acknowledge_violations
 from coordination.base.observer.verdict_state import VerdictState
+from coordination.security.audit.actions import Action
 from coordination.translatable import Text
 
 from ..event_log.freshness import read_freshness

@@ -17,8 +17,6 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_POST
 
-from coordination.audit.actions import Action
-from coordination.audit.results import ActionResult
 from coordination.base.admin import result_messages
 from coordination.base.admin.access import refusal_cause, request_origin
 from coordination.base.admin.operator_actions import (
@@ -29,6 +27,8 @@ from coordination.base.admin.operator_actions import (
 )
 from coordination.base.admin.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.exceptions import CoordinationError
+from coordination.security.audit.actions import Action
+from coordination.security.audit.results import ActionResult
 from coordination.translatable import Text
 
 from .permissions import ViewFunction, sign_in_required, viewing_refusal

@@ -11,10 +11,10 @@ from django.utils.translation import get_language
 
 from concord_dashboard.asgi import HAS_SOCKET, SOCKET_PATH
 from coordination import conf
-from coordination.audit.actions import Action
-from coordination.audit.permissions import VIEW_AUDIT_LOG, may_view
 from coordination.base.admin.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.health.api import read_health
+from coordination.security.audit.actions import Action
+from coordination.security.audit.permissions import VIEW_AUDIT_LOG, may_view
 from coordination.translatable import Text
 
 from .. import limits

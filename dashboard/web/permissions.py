@@ -14,11 +14,11 @@ from django.http import HttpRequest, HttpResponseBase
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.cache import never_cache
 
-from coordination.audit.actions import Action
-from coordination.audit.permissions import VIEW_DASHBOARD, VIEW_OUTSIDE_ADMIN, may_view
 from coordination.base.admin.access import missing_permission, refusal_cause
 from coordination.base.admin.interrupted_actions import deliver_notice
 from coordination.connections.django_db import tenants
+from coordination.security.audit.actions import Action
+from coordination.security.audit.permissions import VIEW_DASHBOARD, VIEW_OUTSIDE_ADMIN, may_view
 from coordination.translatable import Text
 
 from .login_redirects import ask_to_sign_in

@@ -8,8 +8,8 @@ from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import ActionAttempt, ActionMessage, operator_action
+from coordination.security.audit.actions import Action
 from coordination.workers.beat_reports.operations import dismiss_beat
 from coordination.workers.beat_reports.repository import read_beats
 

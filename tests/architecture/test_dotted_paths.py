@@ -90,16 +90,16 @@ def test_no_dotted_path_crosses_a_layer():
 @pytest.mark.parametrize(
     ("module", "source", "is_reported"),
     [
-        ("coordination.health.api", "READER = 'coordination.django_tasks.results.read'", True),
+        ("coordination.workers.beat", "READER = 'coordination.django_tasks.results.read'", True),
         ("coordination.health.api", "import_string(f'coordination.{package}.api')", True),
         ("coordination.health.api", "import_module('coordination.' + package)", True),
-        ("coordination.health.api", "resolve_name('coordination.tasks:ack')", True),
+        ("coordination.workers.beat", "resolve_name('coordination.tasks:ack')", True),
         ("coordination.health.api", "import_module('dashboard.urls')", True),
         ("coordination.locks.api", "import_module('coordination.queues')", True),
         ("coordination.locks.core.types", "import_module('coordination.locks.stores')", True),
         ("coordination.locks.client.grant", "import_module('coordination.locks.observe')", False),
         ("coordination.health.api", "import_module('coordination.locks.api')", False),
-        ("coordination.audit.api", "user.has_perm(f'coordination.{codename}')", False),
+        ("coordination.security.audit.api", "user.has_perm(f'coordination.{codename}')", False),
     ],
 )
 def test_only_forbidden_and_assembled_paths_are_reported(module, source, is_reported):

@@ -3,7 +3,7 @@
 from django.apps import apps
 from django.contrib import admin
 
-from coordination.audit.permissions import PERMISSIONS
+from coordination.security.audit.permissions import PERMISSIONS
 
 
 def test_no_model_has_permissions_of_its_own():

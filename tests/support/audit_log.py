@@ -4,10 +4,10 @@ from contextlib import contextmanager
 
 from django.db import connection, transaction
 
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention
-from coordination.audit.results import ONE_CHANGE
-from coordination.audit.tables import AuditEntry
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention
+from coordination.security.audit.results import ONE_CHANGE
+from coordination.security.audit.tables import AuditEntry
 
 WHO = {"actor": "alice", "reason": "the holder is stuck"}
 

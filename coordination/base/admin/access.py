@@ -13,9 +13,13 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
-from coordination.audit.actions import Action
-from coordination.audit.permissions import ACTION_PERMISSIONS, NamedPermission, has_permission
 from coordination.base.admin.reasons import REASON_LENGTH_MAX
+from coordination.security.audit.actions import Action
+from coordination.security.audit.permissions import (
+    ACTION_PERMISSIONS,
+    NamedPermission,
+    has_permission,
+)
 from coordination.translatable import Text
 
 READ_ONLY = _("Concord is read-only (the READ_ONLY setting), so all actions are turned off.")
@@ -44,7 +48,7 @@ def client_address(request: HttpRequest) -> str | None:
 
 def request_origin(entry_point: str, request: HttpRequest) -> AbstractContextManager[None]:
     """Record the request's client address in the audit log entries written in a `with` block."""
-    from coordination.audit.api import origin  # the admin imports this module at start-up
+    from coordination.security.audit.api import origin  # the admin imports this module at start-up
 
     return origin(entry_point, address=client_address(request) or "unknown")
 
@@ -78,7 +82,7 @@ class RequestedAction:
 
         If `cause` is a lazily translated string, its untranslated text is recorded.
         """
-        from coordination.audit.api import record_refusal
+        from coordination.security.audit.api import record_refusal
 
         with translation.override(None):
             text = str(cause)

@@ -11,12 +11,12 @@ from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
-from coordination.audit.permissions import VIEW_AUDIT_LOG
-from coordination.audit.tables import AuditEntry
 from coordination.base.admin.audit_labels import ACTION_LABELS, ENTRY_POINT_LABELS, RESULT_LABELS
 from coordination.base.admin.audit_log import audited_actions
 from coordination.base.admin.columns import AdminColumns
 from coordination.base.admin.model_admins import ReadOnlyAdmin, StatusFilter
+from coordination.security.audit.permissions import VIEW_AUDIT_LOG
+from coordination.security.audit.tables import AuditEntry
 
 ENTRY = AdminColumns(
     {

@@ -6,8 +6,8 @@ from typing import Final
 
 from django.utils.translation import gettext_lazy as _
 
-from coordination.audit.actions import FINISH_BULK, Action
-from coordination.audit.tables import EntryStatus
+from coordination.security.audit.actions import FINISH_BULK, Action
+from coordination.security.audit.tables import EntryStatus
 from coordination.translatable import Text
 
 ACTION_LABELS: Final[dict[str, Text]] = {

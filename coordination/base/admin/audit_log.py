@@ -7,7 +7,7 @@ from typing import Any, Final
 from django.db.models import QuerySet
 from django.db.models.functions import Coalesce
 
-from coordination.audit.tables import AuditEntry, EntryStatus
+from coordination.security.audit.tables import AuditEntry, EntryStatus
 
 ACTION_FIELDS: Final = (
     *("number", "at", "actor", "entry_point", "address", "action", "object", "name", "reason"),

@@ -16,12 +16,12 @@ from django.db.models import BooleanField, F, Func, JSONField, Q, QuerySet, Text
 from django.db.models.functions import Coalesce
 from django.utils.translation import gettext_lazy as _
 
-from coordination.audit.actions import FINISH_BULK, Action, EntryStatus
-from coordination.audit.tables import AuditEntry
 from coordination.base.admin.audit_labels import RESULT_LABELS
 from coordination.base.admin.audit_log import ACTION_FIELDS, REJECTED, audited_actions
 from coordination.base.admin.history_pages import HistoryCursor, HistoryPage, cut_page, rows_below
 from coordination.kernel.text_sanitizer import unstorable_reason
+from coordination.security.audit.actions import FINISH_BULK, Action, EntryStatus
+from coordination.security.audit.tables import AuditEntry
 from coordination.translatable import Text
 
 TRAIL_ROWS: Final = 10

@@ -24,9 +24,6 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext, gettext_lazy
 
 from coordination import conf
-from coordination.audit.actions import Action
-from coordination.audit.permissions import VIEW_DASHBOARD, has_permission
-from coordination.audit.results import ActionResult
 from coordination.base.admin import recent_changes, result_messages
 from coordination.base.admin.access import (
     READ_ONLY,
@@ -48,6 +45,9 @@ from coordination.connections.django_db import tenants
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.text_sanitizer import note_text
 from coordination.routers import vendor_supports
+from coordination.security.audit.actions import Action
+from coordination.security.audit.permissions import VIEW_DASHBOARD, has_permission
+from coordination.security.audit.results import ActionResult
 from coordination.translatable import Text
 
 SELECTED_MAX: Final = 100

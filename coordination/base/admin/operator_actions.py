@@ -10,9 +10,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Any, Final, TypedDict
 
-from coordination.audit.actions import Action
-from coordination.audit.results import ActionResult
 from coordination.base.admin.access import RequestedAction
+from coordination.security.audit.actions import Action
+from coordination.security.audit.results import ActionResult
 from coordination.translatable import Text
 
 CONFIRM_CHARS: Final = 6
@@ -102,7 +102,7 @@ class OperatorAction:
 
     def run(self, attempt: ActionAttempt) -> ActionResult:
         """Perform the action. Raises ActionInputError or CoordinationError."""
-        from coordination.audit.api import collect_results  # not needed at start-up
+        from coordination.security.audit.api import collect_results  # not needed at start-up
 
         with collect_results() as results:
             message = self.perform(attempt, self.expected(attempt))

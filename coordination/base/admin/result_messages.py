@@ -5,10 +5,10 @@ from dataclasses import replace
 from django.contrib import messages
 from django.utils.functional import lazy
 
-from coordination.audit.actions import EntryStatus
-from coordination.audit.results import ActionResult, conclude
 from coordination.base.admin.error_messages import describe_error
 from coordination.exceptions import CoordinationError
+from coordination.security.audit.actions import EntryStatus
+from coordination.security.audit.results import ActionResult, conclude
 from coordination.translatable import Text
 
 

@@ -14,13 +14,13 @@ from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils.html import format_html
 from django.utils.translation import gettext, gettext_lazy
 
-from coordination.audit.actions import Action
-from coordination.audit.results import ONE_CHANGE
 from coordination.base.admin.access import RequestedAction, refusal_cause, request_origin
 from coordination.base.admin.columns import AdminColumns, unmasked_value
 from coordination.base.admin.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.security import failures
+from coordination.security.audit.actions import Action
+from coordination.security.audit.results import ONE_CHANGE
 from coordination.translatable import Text
 
 if TYPE_CHECKING:
@@ -48,7 +48,9 @@ def audited_reveal(
         PermissionDenied: the user lacks the permission. The refusal is recorded.
         CoordinationError: the posted reason is invalid, or the audit log is unavailable.
     """
-    from coordination.audit.api import intervention  # the admin imports this module at start-up
+    from coordination.security.audit.api import (
+        intervention,  # the admin imports this module at start-up
+    )
 
     asked = RequestedAction(request=request, action=Action.VIEW_PAYLOAD, object=kind, name=name)
     reason = asked.reason or default_reason

@@ -11,10 +11,10 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext, ngettext
 from django.utils.translation import gettext_lazy as _
 
-from coordination.audit.results import ActionCounts
 from coordination.base.admin.error_messages import describe_error
 from coordination.base.admin.operator_actions import ActionAttempt, ActionInputError, ActionMessage
 from coordination.exceptions import CoordinationError
+from coordination.security.audit.results import ActionCounts
 from coordination.translatable import Text
 
 TASKS_MAX: Final = 10_000

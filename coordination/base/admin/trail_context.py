@@ -8,7 +8,6 @@ from django.db import connections
 from django.http import HttpRequest
 
 from coordination import conf
-from coordination.audit.permissions import VIEW_AUDIT_LOG, may_view
 from coordination.base.admin.audit_labels import ACTION_LABELS
 from coordination.base.admin.audit_trail import (
     TRAIL_PARAMETER,
@@ -18,6 +17,7 @@ from coordination.base.admin.audit_trail import (
 )
 from coordination.base.admin.columns import time_element
 from coordination.base.admin.history_pages import HistoryCursor, page_links
+from coordination.security.audit.permissions import VIEW_AUDIT_LOG, may_view
 from coordination.security.redaction import redact_text
 
 

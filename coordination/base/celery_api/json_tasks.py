@@ -9,8 +9,6 @@ from typing import Any, Final
 
 from celery import shared_task
 
-from coordination.audit.actions import Action
-from coordination.audit.api import origin
 from coordination.base.celery_api import (
     authentication,
     callers,
@@ -34,6 +32,8 @@ from coordination.exceptions import (
     NotPermitted,
 )
 from coordination.kernel.signed_envelopes import Envelope
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import origin
 
 logger = logging.getLogger(__name__)
 

@@ -4,9 +4,9 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Any, Final
 
-from coordination.audit.actions import Action
-from coordination.audit.api import record_refusal
 from coordination.runtime import clock
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import record_refusal
 
 UNVERIFIED_MAX: Final = 10
 """The most unverified calls that a process records in `WINDOW_S`. Any client can send them."""

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from django.db.models.functions import Now
 
 from coordination import conf
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention
-from coordination.audit.results import ActionCounts
 from coordination.base.admin.reasons import require_actor, require_reason
 from coordination.base.observer.records import Violation
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.kernel.text_sanitizer import note_text
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention
+from coordination.security.audit.results import ActionCounts
 
 
 def acknowledge(violations: Sequence[int], *, actor: str, reason: str) -> int:

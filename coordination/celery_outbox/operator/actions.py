@@ -5,8 +5,6 @@ from typing import Final
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention
 from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionMessage,
@@ -26,6 +24,8 @@ from coordination.celery_outbox.operator.interventions import change_messages
 from coordination.celery_outbox.row_changes import messages
 from coordination.connections.django_db.connecting import one_line
 from coordination.exceptions import StoreUnavailable
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention
 
 _DISCARDABLE: Final = (*DISCARDABLE, CeleryState.FAILED)
 CHANGES: Final = {

@@ -8,8 +8,6 @@ from typing import Any, Final
 
 from django.db.models import BooleanField, ExpressionWrapper, Q
 
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention
 from coordination.base.admin.task_actions import TASKS_MAX, BulkOutcome
 from coordination.celery_outbox import row_changes
 from coordination.celery_outbox.operator.databases import in_each
@@ -17,6 +15,8 @@ from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.django_db.connecting import one_line
 from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.exceptions import CoordinationError, OutcomeUnknown
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention
 
 AUDIT_OBJECT: Final = "celery_task"
 BATCH: Final = 500

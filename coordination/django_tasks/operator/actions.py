@@ -8,7 +8,6 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionMessage,
@@ -19,6 +18,7 @@ from coordination.base.admin.posted_filter import posted_filter
 from coordination.base.admin.task_actions import TaskChange, bulk_message, posted_task_ids
 from coordination.django_tasks.operator import operations
 from coordination.django_tasks.operator.states import DELAYED_STATES, FAILED_STATES, READY_STATES
+from coordination.security.audit.actions import Action
 
 CHANGES: Final = {
     Action.CANCEL_TASK: TaskChange(

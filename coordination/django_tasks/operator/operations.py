@@ -9,15 +9,15 @@ from typing import Final
 
 from django.db import DatabaseError
 
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention
-from coordination.audit.results import ONE_CHANGE
 from coordination.base.admin.task_actions import BulkOutcome, audit_name
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.states import listed_tasks
 from coordination.exceptions import CoordinationError, DecryptionFailed, InvalidArgument
 from coordination.runtime.clock import monotonic
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention
+from coordination.security.audit.results import ONE_CHANGE
 
 BATCH: Final = 200
 TIME_LIMIT_S: Final = 20

@@ -3,7 +3,6 @@
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
-from coordination.audit.actions import Action
 from coordination.base.admin.operator_actions import (
     ActionAttempt,
     ActionMessage,
@@ -11,6 +10,7 @@ from coordination.base.admin.operator_actions import (
     operator_action,
 )
 from coordination.django_tasks.schedule import operations
+from coordination.security.audit.actions import Action
 
 
 @operator_action(

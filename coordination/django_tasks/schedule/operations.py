@@ -1,12 +1,12 @@
 """Pauses and resumes schedules, and records that in the audit log."""
 
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention, system_user
-from coordination.audit.results import ActionCounts
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention, system_user
+from coordination.security.audit.results import ActionCounts
 
 
 def pause_schedule(name: str, *, actor: str = "", reason: str = "") -> bool:

@@ -18,8 +18,6 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from coordination import conf
-from coordination.audit.api import collect_results
-from coordination.audit.results import EXIT_COULD_NOT_RUN, ActionResult
 from coordination.base.celery_api import application
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db import application_name
@@ -30,6 +28,8 @@ from coordination.management.output import reserve_stdout
 from coordination.management.pending_migrations import wait_for_migrations
 from coordination.management.subcommands import load_subcommand, subcommand_names
 from coordination.runtime.children import exit_handlers
+from coordination.security.audit.api import collect_results
+from coordination.security.audit.results import EXIT_COULD_NOT_RUN, ActionResult
 from coordination.workers.celery.standby_board import StandbyBoard
 from coordination.workers.supervisor import reloading
 from coordination.workers.supervisor.roles import STANDBY_HOSTS

@@ -4,9 +4,6 @@ from argparse import ArgumentParser
 from collections.abc import Mapping
 from typing import Any
 
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention, system_user
-from coordination.audit.results import ONE_CHANGE
 from coordination.consensus import api, operations
 from coordination.consensus.core.reserved_names import PAXOS
 from coordination.consensus.operations import bootstrap
@@ -14,6 +11,9 @@ from coordination.consensus.stores.backends import quorum
 from coordination.consensus.stores.paxos.store import PaxosRegisters
 from coordination.management.command_origin import command_origin
 from coordination.management.output import add_json_argument, write_report
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention, system_user
+from coordination.security.audit.results import ONE_CHANGE
 
 DEADLINE_MS = 10_000
 

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
-from coordination.audit import repository
-from coordination.audit.verification import verify
 from coordination.management.output import add_json_argument, write_records, write_report
+from coordination.security.audit import repository
+from coordination.security.audit.verification import verify
 
 
 def add_arguments(parser: ArgumentParser) -> None:

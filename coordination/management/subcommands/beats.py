@@ -6,12 +6,12 @@ import argparse
 from collections.abc import Mapping
 from typing import Any
 
-from coordination.audit.api import system_user
 from coordination.exceptions import InvalidArgument
 from coordination.health.rules.text_parts import concord_command
 from coordination.kernel.reprs import short_repr
 from coordination.management.command_origin import command_origin
 from coordination.management.output import add_json_argument, entry_lines, write_report
+from coordination.security.audit.api import system_user
 from coordination.workers.beat_reports.core.records import STOPPED_MS, BeatRecord
 from coordination.workers.beat_reports.operations import dismiss_beat
 from coordination.workers.beat_reports.repository import read_beats

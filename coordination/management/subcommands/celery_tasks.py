@@ -11,8 +11,6 @@ from typing import Any, Final
 from django.core.management.base import CommandError
 from django.db.models import Count, Q
 
-from coordination.audit.actions import Action
-from coordination.audit.api import record_refusal, system_user
 from coordination.base.admin.reasons import require_reason
 from coordination.base.admin.task_actions import BulkOutcome
 from coordination.celery_outbox.core.states import CeleryState
@@ -32,6 +30,8 @@ from coordination.management.output import (
     write_progress,
     write_report,
 )
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import record_refusal, system_user
 
 _STATES: Final = {
     "lost": (CeleryState.LOST,),

@@ -11,8 +11,6 @@ from django.core.management.base import CommandError
 from django.db import Error as DatabaseError
 from django.db import connections
 
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention, system_user
 from coordination.base.observer.polling_loop import PollIntervals, run_loop
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import balance
@@ -24,6 +22,8 @@ from coordination.management.command_origin import command_origin
 from coordination.management.output import add_json_argument, write_report
 from coordination.runtime.attempt_context import run_worker_job
 from coordination.runtime.shutdown import stop_on_signal
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention, system_user
 from coordination.workers.heartbeats.sender import send_heartbeats_until
 from coordination.workers.heartbeats.types import ProcessKind
 

@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from typing import Any
 
 from coordination import conf
-from coordination.audit.api import system_user
 from coordination.connections.django_db import database
 from coordination.exceptions import InvalidArgument
 from coordination.health.doctor.report import problem_json
@@ -20,6 +19,7 @@ from coordination.management.output import (
     write_progress,
     write_report,
 )
+from coordination.security.audit.api import system_user
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

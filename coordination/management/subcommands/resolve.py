@@ -8,14 +8,14 @@ from typing import Any
 from django.core.management.base import CommandError
 from django.utils import translation
 
-from coordination.audit.actions import Action
-from coordination.audit.api import record_refusal, system_user
 from coordination.base.admin.reasons import require_reason
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.connecting import one_line
 from coordination.exceptions import InvalidArgument
 from coordination.management.command_origin import command_origin
 from coordination.management.output import add_json_argument, write_report
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import record_refusal, system_user
 from coordination.transactions import operations
 from coordination.transactions.core import branch_names
 from coordination.transactions.core.types import Outcome

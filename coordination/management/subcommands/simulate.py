@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from coordination.management.output import add_json_argument, write_report
-from coordination.simulator.faults import KINDS
-from coordination.simulator.many_seeds import Campaign, run_campaign
-from coordination.simulator.protocols import ADAPTERS, adapter
-from coordination.simulator.run import SimulationRun, run
-from coordination.simulator.shrinker import shrink
+from coordination.transactions.simulator.faults import KINDS
+from coordination.transactions.simulator.many_seeds import Campaign, run_campaign
+from coordination.transactions.simulator.protocols import ADAPTERS, adapter
+from coordination.transactions.simulator.run import SimulationRun, run
+from coordination.transactions.simulator.shrinker import shrink
 
 EXIT_VIOLATION, EXIT_INCONCLUSIVE = 1, 2
 

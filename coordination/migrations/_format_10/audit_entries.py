@@ -11,12 +11,12 @@ from django.core.management import CommandError
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination import conf
-from coordination.audit import repository
-from coordination.audit.actions import Action, EntryStatus
-from coordination.audit.api import new_entry
 from coordination.exceptions import CoordinationError
 from coordination.kernel.names import split_quoted_name
 from coordination.migrations._postgresql import exists
+from coordination.security.audit import repository
+from coordination.security.audit.actions import Action, EntryStatus
+from coordination.security.audit.api import new_entry
 
 _ACTIONS: Final = {
     "lock force_release": Action.FORCE_RELEASE_LOCK,

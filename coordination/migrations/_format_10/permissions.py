@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from django.db import connections, router
 
-from coordination.audit.permissions import PERMISSIONS
 from coordination.connections.django_db import tenants
 from coordination.connections.django_db.own_atomic import OwnAtomic
+from coordination.security.audit.permissions import PERMISSIONS
 
 ALSO_GRANTED: Final = {
     "change_lockrecord": ("revoke_lock",),

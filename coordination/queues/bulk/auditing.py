@@ -5,10 +5,10 @@ from contextlib import AbstractContextManager
 from functools import wraps
 from typing import Any, Final, cast
 
-from coordination.audit.actions import FINISH_BULK, Action
-from coordination.audit.api import RunningIntervention, intervention, record_result
-from coordination.audit.results import ONE_CHANGE, ActionCounts, conclude
 from coordination.queues.bulk.tables import BulkState, QueueSweep
+from coordination.security.audit.actions import FINISH_BULK, Action
+from coordination.security.audit.api import RunningIntervention, intervention, record_result
+from coordination.security.audit.results import ONE_CHANGE, ActionCounts, conclude
 
 _RECORDED_OPTIONS: Final = ("to", "only", "limit", "publishing", "consuming")
 

@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from coordination.audit.api import add_details
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
@@ -22,6 +21,7 @@ from coordination.queues.core.types import BulkStepResult, Capability, Declarati
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime.process_identity import identity
 from coordination.runtime.retry import retry_if_unknown
+from coordination.security.audit.api import add_details
 
 STEP_SIZE = 200
 """The number of messages that one step of a move, redrive or purge handles.

@@ -7,10 +7,10 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
-from coordination.audit.api import RunningIntervention
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
+from coordination.security.audit.api import RunningIntervention
 from coordination.transactions.core.types import Form, Mode, Vote
 from coordination.transactions.diagnostics import prepared_scan, stuck_transactions
 from coordination.transactions.diagnostics.explanation import TransactionProgress

@@ -1,9 +1,9 @@
 """What an operator can do about a beat."""
 
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention
-from coordination.audit.results import ONE_CHANGE, ONE_SKIPPED
 from coordination.base.admin.reasons import require_actor, require_reason
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention
+from coordination.security.audit.results import ONE_CHANGE, ONE_SKIPPED
 from coordination.workers.beat_reports import repository
 from coordination.workers.beat_reports.core.records import STOPPED_MS, BeatState
 

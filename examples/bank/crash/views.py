@@ -9,9 +9,9 @@ from django.shortcuts import render
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_http_methods
 
-from coordination.audit.actions import Action
-from coordination.audit.permissions import VIEW_DASHBOARD, may_view
 from coordination.base.admin.access import missing_permission, refusal_cause
+from coordination.security.audit.actions import Action
+from coordination.security.audit.permissions import VIEW_DASHBOARD, may_view
 from coordination.translatable import Text
 from examples.bank.crash.drill import FAILPOINTS, Drill
 from examples.bank.crash.emptied_queue import EmptiedQueue

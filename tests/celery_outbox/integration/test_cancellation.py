@@ -14,12 +14,12 @@ from celery_singleton import backends as singleton_backends
 from django.db import DatabaseError, OperationalError, connection, transaction
 
 from coordination import once
-from coordination.audit.actions import Action
 from coordination.celery_outbox.core.states import DISCARDABLE
 from coordination.celery_outbox.operator.interventions import change_messages
 from coordination.celery_outbox.sending import discards
 from coordination.celery_outbox.signals import task_cancelled
 from coordination.celery_outbox.tables import CeleryMessage
+from coordination.security.audit.actions import Action
 from tests.support.celery_outbox.in_process import as_in_production, effects, shop, states, write
 from tests.support.contexts.rollbacks import SAVEPOINTS, PlannedRollback
 from tests.support.databases import replaced_database

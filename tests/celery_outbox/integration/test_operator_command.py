@@ -7,8 +7,8 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.db import connections
 
-from coordination.audit.tables import AuditEntry
 from coordination.celery_outbox.tables import CeleryMessage
+from coordination.security.audit.tables import AuditEntry
 from tests.support.celery_rows import states, store_messages
 from tests.support.databases import ALIASES
 

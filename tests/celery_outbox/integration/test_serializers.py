@@ -14,7 +14,6 @@ from kombu import compression
 from kombu.utils import json as kombu_json
 
 from coordination import once
-from coordination.audit.actions import Action
 from coordination.celery_outbox import row_changes
 from coordination.celery_outbox.core.row_header import HEADER
 from coordination.celery_outbox.core.states import DISCARDABLE
@@ -25,6 +24,7 @@ from coordination.celery_outbox.sending import discards
 from coordination.celery_outbox.signals import task_cancelled
 from coordination.celery_outbox.sweeper import surroundings
 from coordination.celery_outbox.tables import CeleryMessage
+from coordination.security.audit.actions import Action
 from tests.support.celery_outbox.in_process import (
     as_in_production,
     effects,

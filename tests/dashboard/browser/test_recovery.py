@@ -8,7 +8,7 @@ from django.contrib.sessions.models import Session
 from playwright.sync_api import expect
 
 from config.servers.ports import free_port
-from coordination.audit.tables import AuditEntry
+from coordination.security.audit.tables import AuditEntry
 from dashboard.format.links import queue_url
 from tests.support.connections.unreliable_proxy import UnreliableProxy
 from tests.support.dashboard import locks, queues

@@ -5,7 +5,7 @@ import re
 import pytest
 from django.contrib.admin.utils import quote
 
-from coordination.audit.tables import AuditEntry
+from coordination.security.audit.tables import AuditEntry
 from dashboard.history.markers import read_markers
 from tests.support.dashboard import counters
 from tests.support.dashboard.interventions import every_result, interventions

@@ -11,8 +11,8 @@ from django.test import Client
 from django.urls import reverse
 
 from coordination import counter
-from coordination.audit.tables import AuditEntry
 from coordination.base.admin.error_messages import NOTHING_DONE, UNKNOWN
+from coordination.security.audit.tables import AuditEntry
 from dashboard.format.links import counter_url
 from tests.support.connections import frozen_redis
 from tests.support.dashboard.counters import STORE, count, counter_operator, record

@@ -7,7 +7,7 @@ import pytest
 from django.db import connection
 from django.test import Client
 
-from coordination.audit.tables import AuditEntry
+from coordination.security.audit.tables import AuditEntry
 from tests.support.connections.database_outage import database_outage
 from tests.support.dashboard import locks
 from tests.support.dashboard.users import PASSWORD, make_user, signed_in

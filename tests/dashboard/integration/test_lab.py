@@ -6,7 +6,7 @@ from html import unescape
 import pytest
 from django.test import Client
 
-from coordination.simulator import fault_syntax
+from coordination.transactions.simulator import fault_syntax
 from dashboard.lab import random_fault_runs
 from dashboard.lab.fault_texts import planned_fault_text
 from dashboard.lab.scenarios import SCENARIOS

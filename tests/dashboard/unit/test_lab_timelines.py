@@ -4,9 +4,9 @@ from itertools import combinations, pairwise
 
 import pytest
 
-from coordination.simulator import fault_syntax
-from coordination.simulator.faults import BY_TIME
-from coordination.simulator.protocols import ADAPTERS
+from coordination.transactions.simulator import fault_syntax
+from coordination.transactions.simulator.faults import BY_TIME
+from coordination.transactions.simulator.protocols import ADAPTERS
 from dashboard.lab.comparison_params import ComparisonSide, ProtocolComparison
 from dashboard.lab.scenarios import SCENARIOS
 from dashboard.lab.shared_faults import SharedFault

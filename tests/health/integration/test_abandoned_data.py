@@ -8,7 +8,6 @@ from django.core.management import CommandError, call_command
 from django.db import connection
 
 from coordination import conf, counter, lock, queue
-from coordination.audit.tables import AuditEntry
 from coordination.base.observer.losses import marks
 from coordination.base.observer.losses.monitor import ContinuityMonitor
 from coordination.base.observer.tables import Cursor
@@ -18,6 +17,7 @@ from coordination.health.losses import read_moves
 from coordination.health.types import Cause
 from coordination.management import migrate_warnings
 from coordination.management.marked_stores import marked_stores
+from coordination.security.audit.tables import AuditEntry
 from tests.support.dashboard.users import make_user, signed_in, viewer
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S

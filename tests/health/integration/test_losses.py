@@ -8,7 +8,6 @@ from django.contrib.auth.models import User
 from django.core.management import CommandError, call_command
 from django.utils import timezone
 
-from coordination.audit.tables import AuditEntry
 from coordination.base.observer.losses.reports import Loss, LossKind, record_loss
 from coordination.base.observer.losses.tables import LossReport
 from coordination.base.observer.records import Verdict
@@ -19,6 +18,7 @@ from coordination.health.losses import acknowledge_loss, read_losses
 from coordination.health.records import Incident
 from coordination.health.types import Cause
 from coordination.runtime import clock
+from coordination.security.audit.tables import AuditEntry
 from tests.support.dashboard.users import signed_in
 from tests.support.databases import ALIASES
 

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from coordination.audit.groups import GROUPS
-from coordination.audit.permissions import PERMISSIONS
+from coordination.security.audit.groups import GROUPS
+from coordination.security.audit.permissions import PERMISSIONS
 from tests.support.formats.old_site import (
     START,
     Release,
@@ -24,7 +24,9 @@ pytestmark = pytest.mark.slow
 OLD_ROWS = f"{START}from tests.support.formats import old_rows\n"
 KILLS = ('DELETE FROM "concord_inbox"', "DROP TABLE", 'INSERT INTO "django_migrations"')
 ENTRIES = "SELECT status, action, name, actor, before FROM concord_audit_entry ORDER BY number"
-VERIFY = "from coordination.audit.verification import verify; assert verify().problems == ()"
+VERIFY = (
+    "from coordination.security.audit.verification import verify; assert verify().problems == ()"
+)
 
 
 def has_old_rows(project):
@@ -148,7 +150,7 @@ LIST_RIGHTS = """
 import json, pathlib, types
 from django.contrib import admin
 from django.contrib.auth.models import User
-from coordination.audit import permissions
+from coordination.security.audit import permissions
 
 may_view = getattr(permissions, "may_view", lambda user, permission: permission.is_held_by(user))
 pages = [it for it in admin.site._registry.values() if it.opts.app_label == "coordination"]

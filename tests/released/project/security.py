@@ -185,7 +185,7 @@ class SignedCall(Scenario):
 
     def write(self):
         arguments = (self.target().name, CARD)
-        if self.variant != "encrypted" and find_spec("coordination.celery_support.relays"):
+        if self.variant != "encrypted" and find_spec("coordination.base"):
             # Releases after 0.9 write neither form, and sign a link only when it is sent.
             tasks.counter_add.apply_async(("linked",), link=tasks.publish.si(*arguments))
             return

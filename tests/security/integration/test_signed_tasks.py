@@ -14,7 +14,6 @@ from celery.exceptions import Ignore
 from django.core.exceptions import ImproperlyConfigured
 
 from coordination import counter, queue, tasks
-from coordination.audit.tables import AuditEntry
 from coordination.base.celery_api import refusals, replays, routing, signatures
 from coordination.base.celery_api.tables import HandledCall, RejectedCall
 from coordination.exceptions import InvalidArgument
@@ -22,6 +21,7 @@ from coordination.health.checks.signing import check_signing_key, check_signing_
 from coordination.health.probes.rejection_inspection import RejectionInspection
 from coordination.locks.stores.tables import LockAnswer
 from coordination.runtime import clock
+from coordination.security.audit.tables import AuditEntry
 from coordination.transactions.core.types import Phase
 from coordination.transactions.execution import worker
 from coordination.transactions.messaging import dispatch, peer_signatures

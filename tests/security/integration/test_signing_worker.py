@@ -12,9 +12,9 @@ import redis
 from celery import Celery, chain, current_app, signature
 
 from coordination import counter, tasks
-from coordination.audit.tables import AuditEntry
 from coordination.base.celery_api import refusals, relays
 from coordination.locks.continuations.tables import Continuation
+from coordination.security.audit.tables import AuditEntry
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES

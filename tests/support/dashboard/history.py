@@ -5,12 +5,12 @@ from datetime import timedelta
 
 from django.utils import timezone
 
-from coordination.audit.tables import AuditEntry
 from coordination.base.observer.tables import Cursor
 from coordination.connections.django_db import database
 from coordination.health.charts.buckets import BucketId, Primitive, roll_up, round_down
 from coordination.health.charts.sampler import TIME_CURSOR, save_statements
 from coordination.health.records import Incident
+from coordination.security.audit.tables import AuditEntry
 from dashboard.history.charts import CHARTS
 from tests.support.dashboard.interventions import interventions
 

@@ -2,7 +2,7 @@
 
 from datetime import UTC, datetime, timedelta
 
-from coordination.audit.tables import AuditEntry
+from coordination.security.audit.tables import AuditEntry
 
 START = datetime(2026, 3, 1, 6, tzinfo=UTC)
 

@@ -7,8 +7,8 @@ from pkgutil import resolve_name
 
 import pytest
 
-from coordination.audit import repository as audit_repository
 from coordination.connections.django_db import database, lost_sessions
+from coordination.security.audit import repository as audit_repository
 
 #: Every store's DEADLINE. The odd value identifies the attributes that hold a copy of it.
 GENEROUS_MS = 20_250

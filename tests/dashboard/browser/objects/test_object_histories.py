@@ -4,9 +4,9 @@ import pytest
 from django.contrib.auth.models import User
 from playwright.sync_api import expect
 
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention
-from coordination.audit.results import ONE_CHANGE
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention
+from coordination.security.audit.results import ONE_CHANGE
 from tests.support.audit_log import WHO
 from tests.support.dashboard import counters, locks
 from tests.support.dashboard.browser.looks import take

@@ -12,9 +12,6 @@ from django.db import connection, transaction
 from django.utils import timezone
 
 from coordination import counter, lock, queue
-from coordination.audit import verification
-from coordination.audit.actions import Action
-from coordination.audit.api import intervention, record_refusal
 from coordination.base.admin import windows
 from coordination.base.observer.operations import acknowledge
 from coordination.base.observer.records import Violation
@@ -30,6 +27,9 @@ from coordination.queues import selection
 from coordination.queues.actions import posted_selection
 from coordination.queues.app_modules import TASK_MODULES
 from coordination.queues.bulk.tables import BulkAction
+from coordination.security.audit import verification
+from coordination.security.audit.actions import Action
+from coordination.security.audit.api import intervention, record_refusal
 from coordination.transactions.operations import retry_now
 from dashboard.format.links import message_url, queue_url
 from tests.support.audit_log import WHO, outcomes, pausing

@@ -3,7 +3,7 @@
 import pytest
 from django.test import Client
 
-from coordination.audit.tables import AuditEntry
+from coordination.security.audit.tables import AuditEntry
 from tests.support.dashboard.secret_scene import PAYLOAD, SECRET, send_secret
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES

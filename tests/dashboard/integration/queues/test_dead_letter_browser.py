@@ -9,7 +9,6 @@ import amqp
 import pytest
 
 from coordination import queue
-from coordination.audit.tables import AuditEntry
 from coordination.base.admin import windows
 from coordination.queues import operations, selection
 from coordination.queues.bulk import runner
@@ -17,6 +16,7 @@ from coordination.queues.bulk.tables import QueueSweep
 from coordination.queues.stores import sql_store
 from coordination.queues.stores.rabbitmq import topology
 from coordination.queues.stores.result_codes import LEASE_EXPIRED_ERROR
+from coordination.security.audit.tables import AuditEntry
 from dashboard.format.links import message_url, queue_url
 from dashboard.lists import pagination
 from dashboard.queues import message_export

@@ -5,9 +5,9 @@ import re
 import pytest
 from django.db import connections
 
-from coordination.audit.tables import AuditEntry
 from coordination.base.admin import windows
 from coordination.celery_outbox.stored_failures import StoredFailure
+from coordination.security.audit.tables import AuditEntry
 from dashboard.lists import pagination
 from tests.support.celery_outbox.serializers import OWN_JSON, SEALED, Traced, own_serializers
 from tests.support.celery_rows import celery_outbox, states, store_messages

@@ -1,11 +1,11 @@
 """Bugs in branches that commit without preparing: one-phase branches and those that run last."""
 
-from coordination.simulator.engine.transaction_shapes import TransactionShape
-from coordination.simulator.protocols.two_phase import LAST
 from coordination.transactions.core import engine, state_machines
 from coordination.transactions.core.engine import EngineEffect, SendPhase
 from coordination.transactions.core.state_machines import ModelTransaction
 from coordination.transactions.core.types import BranchBallot, Outcome, Phase, TransactionSnapshot
+from coordination.transactions.simulator.engine.transaction_shapes import TransactionShape
+from coordination.transactions.simulator.protocols.two_phase import LAST
 from tests.support.verification.mutants.mutant import (
     NO_END,
     ONLY_LAST,

@@ -4,10 +4,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, ClassVar
 
-from coordination.simulator.engine.rules import EngineRules
-from coordination.simulator.engine.transaction_shapes import TransactionShape
-from coordination.simulator.faults import FaultKind
-from coordination.simulator.protocols.two_phase import (
+from coordination.transactions.core.engine import EngineEffect, SendPhase
+from coordination.transactions.core.state_machines import ModelBranch, ModelTransaction
+from coordination.transactions.core.types import Form, Phase
+from coordination.transactions.simulator.engine.rules import EngineRules
+from coordination.transactions.simulator.engine.transaction_shapes import TransactionShape
+from coordination.transactions.simulator.faults import FaultKind
+from coordination.transactions.simulator.protocols.two_phase import (
     LAST,
     ONE_PHASE,
     SHAPES,
@@ -15,9 +18,6 @@ from coordination.simulator.protocols.two_phase import (
     XA,
     TwoPhaseAdapter,
 )
-from coordination.transactions.core.engine import EngineEffect, SendPhase
-from coordination.transactions.core.state_machines import ModelBranch, ModelTransaction
-from coordination.transactions.core.types import Form, Phase
 
 DELAYS = (FaultKind.CRASH, FaultKind.PAUSE, FaultKind.MESSAGE_DUPLICATED, FaultKind.MESSAGE_LATE)
 """The faults that make two attempts overlap, which is otherwise rare."""

@@ -1,13 +1,13 @@
 """Bugs in what a participant does in its own database."""
 
-from coordination.simulator.engine.transaction_shapes import (
-    BranchKind,
-    TransactionShape,
-)
-from coordination.simulator.protocols.two_phase import TCC
 from coordination.transactions.core import state_machines
 from coordination.transactions.core.state_machines import LocalState
 from coordination.transactions.core.types import ActualOutcome, Outcome, Vote
+from coordination.transactions.simulator.engine.transaction_shapes import (
+    BranchKind,
+    TransactionShape,
+)
+from coordination.transactions.simulator.protocols.two_phase import TCC
 from tests.support.verification.mutants.mutant import (
     DELAYS,
     NO_END,

@@ -3,20 +3,20 @@
 from typing import Any
 
 from coordination.consensus.core.types import OPENING_BALLOT
-from coordination.simulator.engine.branch import BranchLocked, SimulatedBranch
-from coordination.simulator.engine.branch_executor import Steps
-from coordination.simulator.engine.coordinator import SimulatedCoordinator
-from coordination.simulator.engine.quorum import ACCEPTORS, SimulatedQuorum
-from coordination.simulator.engine.transition_cache import BALLOTS, VoteBatch
-from coordination.simulator.processes import ConnectionBroken, SimulatedProcess
-from coordination.simulator.protocols.paxos import (
+from coordination.transactions.core.protocols import paxos
+from coordination.transactions.core.types import Outcome
+from coordination.transactions.simulator.engine.branch import BranchLocked, SimulatedBranch
+from coordination.transactions.simulator.engine.branch_executor import Steps
+from coordination.transactions.simulator.engine.coordinator import SimulatedCoordinator
+from coordination.transactions.simulator.engine.quorum import ACCEPTORS, SimulatedQuorum
+from coordination.transactions.simulator.engine.transition_cache import BALLOTS, VoteBatch
+from coordination.transactions.simulator.processes import ConnectionBroken, SimulatedProcess
+from coordination.transactions.simulator.protocols.paxos import (
     SHAPES,
     PaxosAdapter,
     PaxosCoordinator,
     PaxosWorld,
 )
-from coordination.transactions.core.protocols import paxos
-from coordination.transactions.core.types import Outcome
 from tests.support.verification.mutants.mutant import Mutant, subclass
 
 DIFFERS = (

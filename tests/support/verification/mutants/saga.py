@@ -2,14 +2,6 @@
 
 from dataclasses import replace
 
-from coordination.simulator.engine.transaction_shapes import BranchKind
-from coordination.simulator.protocols.saga import (
-    SHAPES,
-    SagaAdapter,
-    SagaCoordinator,
-    SagaTransitionCache,
-    SagaWorld,
-)
 from coordination.transactions.core import engine, state_machines
 from coordination.transactions.core.engine import Decide, EngineEffect, SendPhase, StartContinuation
 from coordination.transactions.core.state_machines import LocalState, ModelTransaction
@@ -19,6 +11,14 @@ from coordination.transactions.core.types import (
     Outcome,
     Phase,
     TransactionSnapshot,
+)
+from coordination.transactions.simulator.engine.transaction_shapes import BranchKind
+from coordination.transactions.simulator.protocols.saga import (
+    SHAPES,
+    SagaAdapter,
+    SagaCoordinator,
+    SagaTransitionCache,
+    SagaWorld,
 )
 from tests.support.verification.mutants.mutant import NO_END, Mutant, subclass
 

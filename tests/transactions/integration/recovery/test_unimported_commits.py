@@ -10,13 +10,13 @@ import pytest
 from django.core.management import CommandError, call_command
 
 from coordination import InvalidArgument, OutcomeUnknown, StoreUnavailable, conf
-from coordination.audit.tables import AuditEntry
 from coordination.health import thresholds
 from coordination.health.api import read_health, reset_health
 from coordination.health.doctor import health_messages
 from coordination.health.types import Cause
 from coordination.kernel.transaction_ids import make_gid
 from coordination.metrics import queries as metrics
+from coordination.security.audit.tables import AuditEntry
 from coordination.transactions import task_handlers
 from coordination.transactions.branches.lock_holders import LockHolder
 from coordination.transactions.deciding import lookup, recovery

@@ -29,8 +29,15 @@ _USER = "demo"
 _ACCOUNTS = 200
 _MANAGE = (sys.executable, "manage.py")
 _WORKERS = (
-    *(*_MANAGE, "concord", "run", "--queues", "celery,loyalty"),
-    *("--concurrency", "2,call=1", "--drain-timeout", "6"),
+    *_MANAGE,
+    "concord",
+    "run",
+    "--queues",
+    "celery,loyalty",
+    "--concurrency",
+    "2,call=1",
+    "--drain-timeout",
+    "6",
 )
 _TRAFFIC = (*_MANAGE, "demo", f"--accounts={_ACCOUNTS}", "--clerks=6", "--letters=6")
 
@@ -172,10 +179,24 @@ def _create_login() -> str:
 
 def _web_server(address: WebAddress) -> list[str]:
     return [
-        *(sys.executable, "-m", "uvicorn", "config.asgi:application"),
-        *("--host", address.host, "--port", str(address.port)),
-        *("--lifespan", "off", "--no-access-log", "--log-level", "warning", "--no-server-header"),
-        *("--ws-max-size", "65536", "--timeout-graceful-shutdown", "2"),
+        sys.executable,
+        "-m",
+        "uvicorn",
+        "config.asgi:application",
+        "--host",
+        address.host,
+        "--port",
+        str(address.port),
+        "--lifespan",
+        "off",
+        "--no-access-log",
+        "--log-level",
+        "warning",
+        "--no-server-header",
+        "--ws-max-size",
+        "65536",
+        "--timeout-graceful-shutdown",
+        "2",
     ]
 
 

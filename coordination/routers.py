@@ -13,8 +13,14 @@ from coordination.kernel.settings.values import DATABASE
 LABEL = "coordination"
 _LIKE_OUTBOX = frozenset(
     {
-        *("celerymessage", "celeryworker", "celerybroker", "celerypurge", "celeryrollup"),
-        *("celerybeat", "taskgroup", "taskpart"),
+        "celerymessage",
+        "celeryworker",
+        "celerybroker",
+        "celerypurge",
+        "celeryrollup",
+        "celerybeat",
+        "taskgroup",
+        "taskpart",
     }
 )
 _WITH_PROJECT_ROWS = _LIKE_OUTBOX | frozenset(

@@ -26,8 +26,16 @@ SELECT NOT EXISTS (SELECT FROM concord_event_row WHERE seq IS NULL)
 _IS_PACKED = "SELECT count(*) < 100 FROM concord_lock_record"
 _NUMBERED_TABLES = ("event_row", "branch", "lock_grant", "packed_record")
 _TABLES = (
-    *("counter", "counter_record", "counter_watch", "lock_record", "lock_watch"),
-    *("transaction", "transaction_record", "witness", "event_batch", *_NUMBERED_TABLES),
+    "counter",
+    "counter_record",
+    "counter_watch",
+    "lock_record",
+    "lock_watch",
+    "transaction",
+    "transaction_record",
+    "witness",
+    "event_batch",
+    *_NUMBERED_TABLES,
 )
 _NAME_COLUMNS = ("key", "name", "names", "counter", "gid", "transaction_id", "branch_gid")
 _PACKED_NAMES = """

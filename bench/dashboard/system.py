@@ -70,8 +70,18 @@ def running_web(servers: Servers, environment: Mapping[str, str]) -> Iterator[st
     """Run uvicorn with additional environment variables, and yield its origin."""
     port = free_port()
     command = [
-        *(sys.executable, "-m", "uvicorn", "config.asgi:application", "--port", str(port)),
-        *("--lifespan", "off", "--log-level", "error", "--timeout-graceful-shutdown", "2"),
+        sys.executable,
+        "-m",
+        "uvicorn",
+        "config.asgi:application",
+        "--port",
+        str(port),
+        "--lifespan",
+        "off",
+        "--log-level",
+        "error",
+        "--timeout-graceful-shutdown",
+        "2",
     ]
     servers.run("web", command, {**os.environ, **environment, "PORT": str(port)})
     try:

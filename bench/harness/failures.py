@@ -9,9 +9,22 @@ NOT_AVAILABLE = "is not available on this machine"
 """Ends the failure of a case whose optional server or browser is missing."""
 PEER_MODULES = frozenset(
     {
-        *("aio_pika", "asyncpg", "cacheops", "cashews", "dbos", "django_tasks_db", "dramatiq"),
-        *("pglock", "pgqueuer", "pika", "pottery", "procrastinate", "redis_lock", "sherlock"),
-        *("tooz", "uvloop"),
+        "aio_pika",
+        "asyncpg",
+        "cacheops",
+        "cashews",
+        "dbos",
+        "django_tasks_db",
+        "dramatiq",
+        "pglock",
+        "pgqueuer",
+        "pika",
+        "pottery",
+        "procrastinate",
+        "redis_lock",
+        "sherlock",
+        "tooz",
+        "uvloop",
     }
 )
 """The packages of `requirements/bench.txt` that cases import."""

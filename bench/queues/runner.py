@@ -28,8 +28,17 @@ retries idempotently. Latency runs from a message's due time until it is receive
 both processes.
 """
 PACKAGES = (
-    *("redis", "hiredis", "amqp", "kombu", "celery", "pika", "aio-pika", "dramatiq"),
-    *("procrastinate", "psycopg", "Django"),
+    "redis",
+    "hiredis",
+    "amqp",
+    "kombu",
+    "celery",
+    "pika",
+    "aio-pika",
+    "dramatiq",
+    "procrastinate",
+    "psycopg",
+    "Django",
 )
 BASES = {
     "Redis": case_names.STREAMS,

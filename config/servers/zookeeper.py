@@ -22,8 +22,13 @@ preAllocSize=64
 autopurge.purgeInterval=1
 """
 _JVM = (
-    *("-Xms32m", "-Xmx192m", "-Xss512k", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"),
-    *("-Djava.net.preferIPv4Stack=true", "-Dzookeeper.jmx.log4j.disable=true"),
+    "-Xms32m",
+    "-Xmx192m",
+    "-Xss512k",
+    "-XX:+UseSerialGC",
+    "-XX:TieredStopAtLevel=1",
+    "-Djava.net.preferIPv4Stack=true",
+    "-Dzookeeper.jmx.log4j.disable=true",
     "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
 )
 
@@ -48,8 +53,13 @@ class ZooKeeper:
             Program(
                 name="zookeeper",
                 arguments=(
-                    *(self._java, *_JVM, f"-Djava.io.tmpdir={self._folder}"),
-                    *("-cp", self._classes, main, str(configuration)),
+                    self._java,
+                    *_JVM,
+                    f"-Djava.io.tmpdir={self._folder}",
+                    "-cp",
+                    self._classes,
+                    main,
+                    str(configuration),
                 ),
                 environment={"LANG": "C.UTF-8", "PATH": "/usr/bin:/bin"},
                 folder=self._folder,

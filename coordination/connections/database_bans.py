@@ -17,10 +17,14 @@ from coordination.exceptions import InvalidArgument
 from coordination.runtime import isolated_run
 
 _WRAPPERS: Final = (
-    *("coordination.connections.database_bans", "coordination.connections.isolation_patches"),
-    *("coordination.connections.django_db.", "coordination.connections.psycopg_patches"),
-    *("coordination.base.guarded_models.", "coordination.versions."),
-    *("coordination.transactions.block.", "coordination.runtime.patches."),
+    "coordination.connections.database_bans",
+    "coordination.connections.isolation_patches",
+    "coordination.connections.django_db.",
+    "coordination.connections.psycopg_patches",
+    "coordination.base.guarded_models.",
+    "coordination.versions.",
+    "coordination.transactions.block.",
+    "coordination.runtime.patches.",
 )
 """The modules through which the project's own queries pass."""
 

@@ -108,11 +108,28 @@ _SQLITE_MISSING_SCHEMA: Final = ("no such table", "no such column", "has no colu
 _MYSQL_DRIVERS: Final = frozenset({"MySQLdb", "pymysql", "mysql"})
 _MYSQL_NUMBERS: Final[dict[ErrorKind, tuple[int, ...]]] = {
     ErrorKind.UNREACHABLE: (
-        *(1040, 1203, 1226),  # too many connections
-        *(1045, 1049, 1129),  # the login was refused
-        *(1047, 1053, 1927, 4031),  # the server is not ready, or has ended the session
-        *(1152, 1158, 1159, 1160, 1161),  # network errors at the server
-        *(2002, 2003, 2005, 2006, 2013, 2026, 2055),  # and at the client
+        1040,
+        1203,
+        1226,  # too many connections
+        1045,
+        1049,
+        1129,  # the login was refused
+        1047,
+        1053,
+        1927,
+        4031,  # the server is not ready, or has ended the session
+        1152,
+        1158,
+        1159,
+        1160,
+        1161,  # network errors at the server
+        2002,
+        2003,
+        2005,
+        2006,
+        2013,
+        2026,
+        2055,  # and at the client
     ),
     ErrorKind.READ_ONLY: (1036, 1290, 1792, 1836, 1874),
     ErrorKind.FULL: (3, 1021, 1030, 1037, 1041, 1114),

@@ -64,8 +64,18 @@ ERRORS_MAX = 10
 READY: Final = TaskResultStatus.READY
 UNSTORABLE_TRACEBACK: Final = "The database refused this error's text. See the worker's log."
 _START_FIELDS: Final = (
-    *("status", "receipt", "is_last", "started_at", "last_attempted_at", "finished_at"),
-    *("workers", "errors", "retries", "is_cancelled", "is_prefetched", "attempts"),
+    "status",
+    "receipt",
+    "is_last",
+    "started_at",
+    "last_attempted_at",
+    "finished_at",
+    "workers",
+    "errors",
+    "retries",
+    "is_cancelled",
+    "is_prefetched",
+    "attempts",
 )
 _NEW_COLUMNS: Final = {
     field.attname: field.default if field.has_default() else None for field in TaskRow._meta.fields

@@ -60,8 +60,15 @@ class SignedRequest:
         """Return the request's signature, prefixed with the version of the signature format."""
         return _signature(
             secret,
-            *(_REQUEST, self.method, self.target, self.sender, self.key, self.nonce),
-            *(str(self.issued_ms), str(self.expires_ms), _digest(self.body)),
+            _REQUEST,
+            self.method,
+            self.target,
+            self.sender,
+            self.key,
+            self.nonce,
+            str(self.issued_ms),
+            str(self.expires_ms),
+            _digest(self.body),
         )
 
 

@@ -133,12 +133,17 @@ class MultiLock(WithStatements[MultiGrant]):
             raise
         return held
 
-    def _acquire(self, wait_s: float | None, *, is_block: bool = False) -> MultiGrant | None:
+    def _acquire(
+        self, wait_s: float | None, *, is_with_statement: bool = False
+    ) -> MultiGrant | None:
         until = _deadline(wait_s)
         grants: list[Grant] = []
         try:
             for lock in self._locks:
-                grant, lock._grant = lock._acquire(_seconds_left(until), is_block=is_block), None
+                grant, lock._grant = (
+                    lock._acquire(_seconds_left(until), is_with_statement=is_with_statement),
+                    None,
+                )
                 if grant is None:
                     release_unused(grants, deadline_ms=cleanup_ms(None))
                     return None
@@ -161,12 +166,16 @@ class MultiLock(WithStatements[MultiGrant]):
 
         return explicit_calls.aacquire(acquire, self._grants_of, is_enforced=self._guard_commits)
 
-    async def _aacquire(self, wait_s: float | None, *, is_block: bool = False) -> MultiGrant | None:
+    async def _aacquire(
+        self, wait_s: float | None, *, is_with_statement: bool = False
+    ) -> MultiGrant | None:
         until = _deadline(wait_s)
         grants: list[Grant] = []
         try:
             for lock in self._locks:
-                grant = await lock._aacquire(_seconds_left(until), is_block=is_block)
+                grant = await lock._aacquire(
+                    _seconds_left(until), is_with_statement=is_with_statement
+                )
                 lock._grant = None
                 if grant is None:
                     break
@@ -189,19 +198,21 @@ class MultiLock(WithStatements[MultiGrant]):
         return type(self)(*self._arguments)
 
     def _is_acquired_by_other(self, caller: str) -> bool:
-        return not self._user and any(lock._is_acquired_by_other(caller) for lock in self._locks)
+        return self._caller.get() is None and any(
+            lock._is_acquired_by_other(caller) for lock in self._locks
+        )
 
     def _grants_of(self, acquired: MultiGrant) -> Sequence[Grant]:
         return acquired.grants
 
-    def _acquire_block(self) -> MultiGrant:
+    def _acquire_for_statement(self) -> MultiGrant:
         self._check_not_held()
-        if (grant := self._acquire(self._wait_s, is_block=True)) is None:
+        if (grant := self._acquire(self._wait_s, is_with_statement=True)) is None:
             raise self._timeout_error()
         self._grant = grant
         return grant
 
-    def _release_block(self, *, has_failed: bool) -> None:
+    def _release_for_statement(self, *, has_failed: bool) -> None:
         held, self._grant = self._grant, None
         if held is None:
             raise _not_held_error()
@@ -215,17 +226,17 @@ class MultiLock(WithStatements[MultiGrant]):
             clean_up_if_interrupted(interruption, again)
             raise
 
-    def _has_block_to_release(self) -> bool:
+    def _has_statement_to_release(self) -> bool:
         return self._grant is not None
 
-    async def _aacquire_block(self) -> MultiGrant:
+    async def _aacquire_for_statement(self) -> MultiGrant:
         self._check_not_held()
-        if (grant := await self._aacquire(self._wait_s, is_block=True)) is None:
+        if (grant := await self._aacquire(self._wait_s, is_with_statement=True)) is None:
             raise self._timeout_error()
         self._grant = grant
         return grant
 
-    async def _arelease_block(self, *, has_failed: bool, is_in_transaction: bool) -> None:
+    async def _arelease_for_statement(self, *, has_failed: bool, is_in_transaction: bool) -> None:
         held, self._grant = self._grant, None
         if held is None:
             raise _not_held_error()

@@ -133,7 +133,12 @@ def _transactions(snapshot: MetricsSnapshot) -> Iterator[Metric]:
 
 
 _TRANSACTION_TOTALS: Final = (
-    *("begun", "committed", "aborted", "decide_ms_sum", "window_ms_sum", "window_longer"),
+    "begun",
+    "committed",
+    "aborted",
+    "decide_ms_sum",
+    "window_ms_sum",
+    "window_longer",
     *WINDOWS_MS.values(),
 )
 

@@ -5,9 +5,25 @@ from django.db import migrations, models
 from coordination.migrations._recorded import RecordedMigration
 
 MEASUREMENTS = (
-    *("activity", "committed", "aborted", "decide_ms", "decide_ms_max", "in_doubt", "grants"),
-    *("waits", "deadlocks", "stale_writes", "changes", "published", "acked", "sampled_s"),
-    *("backlog", "dead", "hits", "fetched", "stale_us"),
+    "activity",
+    "committed",
+    "aborted",
+    "decide_ms",
+    "decide_ms_max",
+    "in_doubt",
+    "grants",
+    "waits",
+    "deadlocks",
+    "stale_writes",
+    "changes",
+    "published",
+    "acked",
+    "sampled_s",
+    "backlog",
+    "dead",
+    "hits",
+    "fetched",
+    "stale_us",
 )
 
 

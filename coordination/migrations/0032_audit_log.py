@@ -15,8 +15,19 @@ from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCE = Path(__file__).parent / "sql" / "0032_audit_log.sql"
 TEXTS = (
-    *("status", "action", "object", "name", "actor", "entry_point", "address", "reason", "error"),
-    *("source", "key_id", "previous", "digest"),
+    "status",
+    "action",
+    "object",
+    "name",
+    "actor",
+    "entry_point",
+    "address",
+    "reason",
+    "error",
+    "source",
+    "key_id",
+    "previous",
+    "digest",
 )
 
 

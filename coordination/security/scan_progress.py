@@ -59,8 +59,13 @@ class ScanProgress:
         """Write this progress to the checkpoint file `path`, replacing the file atomically."""
         locations = {
             name: [
-                *(totals.cursor, totals.done, totals.rewritten, totals.unreadable),
-                *(totals.uninspected, list(totals.by_key.items()), totals.reasons),
+                totals.cursor,
+                totals.done,
+                totals.rewritten,
+                totals.unreadable,
+                totals.uninspected,
+                list(totals.by_key.items()),
+                totals.reasons,
             ]
             for name, totals in self.locations.items()
         }

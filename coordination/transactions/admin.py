@@ -224,8 +224,16 @@ BRANCH = AdminColumns(
 class BranchInline(BranchTable):
     model = Branch
     fields = BRANCH.pick(
-        *("seq", "participant", "using", "mode", "form", "vote", "actual"),
-        *("attempts", "reason", "last_error"),
+        "seq",
+        "participant",
+        "using",
+        "mode",
+        "form",
+        "vote",
+        "actual",
+        "attempts",
+        "reason",
+        "last_error",
     )
     readonly_fields = fields
     ordering = ("seq",)

@@ -56,8 +56,13 @@ class CacheBucketRow:
     def to_json(self) -> list[int]:
         """Return this object as JSON-serializable data."""
         return [
-            *(self.at_ms, self.hits, self.fetched, self.absent),
-            *(self.stale_us, self.bound_us, self.lag_us),
+            self.at_ms,
+            self.hits,
+            self.fetched,
+            self.absent,
+            self.stale_us,
+            self.bound_us,
+            self.lag_us,
         ]
 
 

@@ -35,8 +35,17 @@ FACETS: Final = Facets(
     count_max=COUNT_MAX,
 )
 _EXPORTED: Final = (
-    *("id", "task_id", "task", "queue", "state", "error"),
-    *("retries", "sends", "starts", "database", "shown_state"),
+    "id",
+    "task_id",
+    "task",
+    "queue",
+    "state",
+    "error",
+    "retries",
+    "sends",
+    "starts",
+    "database",
+    "shown_state",
 )
 
 
@@ -82,7 +91,11 @@ def first_rows(
     newest = _table(is_export=False).newest_first()
     read = partial(newest.first, row_filter, now_ms=now_ms, limit=limit)
     if row_filter.searches:  # a search may take seconds
-        return read_shared(("celery-tasks", str(row_filter), limit), read)
+        return read_shared(
+            ("celery-tasks", str(row_filter), limit),
+            read,
+            unreadable=_("The Celery tasks cannot be read"),
+        )
     return read()
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final
 
 from coordination.health.charts.buckets import Primitive
@@ -15,6 +16,15 @@ MARKERS_MAX: Final = 50
 
 If there are more, the newest are shown.
 """
+_AUDITED_OBJECTS: Final[Mapping[str, str]] = {
+    Primitive.TRANSACTIONS: "transaction",
+    Primitive.CELERY: "celery_task",
+    Primitive.LOCKS: "lock",
+    Primitive.COUNTERS: "counter",
+    Primitive.QUEUES: "queue",
+    Primitive.CACHES: "cache",
+}
+"""The type of object under which the audit log lists the actions of each group of charts."""
 
 
 def read_markers(using: str, from_ms: int, to_ms: int, group: str, key: str) -> dict[str, Any]:
@@ -28,9 +38,9 @@ def read_markers(using: str, from_ms: int, to_ms: int, group: str, key: str) -> 
         .filter(overlapping(from_ms, to_ms))
         .order_by("-started_at", "-id")[: MARKERS_MAX + 1]
     )
-    kind = group.removesuffix("s") if group in list(Primitive) else ""
+    kind = _AUDITED_OBJECTS.get(group, "")
     if group == Primitive.CELERY:  # The audit log names the tasks, not their queue.
-        kind, key = "celery_task", ""
+        key = ""
     interventions = latest_interventions(
         using, limit=MARKERS_MAX + 1, period_ms=(from_ms, to_ms), kind=kind, key=key
     )

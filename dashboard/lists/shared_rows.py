@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from django.utils.translation import gettext_lazy as _
-
 from coordination.runtime.clock import monotonic
+from coordination.translatable import Text
 
 from ..database import QueryTimeoutError
 from ..limits import POLL_BACKOFF_FACTOR, POLL_PAUSE_MAX_S, SHARED_STATS_S, VIEWS
@@ -19,10 +18,13 @@ _recent: Final[dict[tuple[str, str, int], tuple[float, FirstRows | None]]] = {}
 """For each key, when to read again, and the last rows, or None after a failure."""
 
 
-def read_shared(key: tuple[str, str, int], read: Callable[[], FirstRows | None]) -> FirstRows:
+def read_shared(
+    key: tuple[str, str, int], read: Callable[[], FirstRows | None], *, unreadable: Text
+) -> FirstRows:
     """Return the rows for a list, filter and limit. Raises QueryTimeoutError if `read` gives None.
 
-    All viewers of a filter share one result. The slower its query is, the longer it is reused.
+    `unreadable` is that error's message. All viewers of a filter share one result. The slower
+    its query is, the longer it is reused.
     """
     due_at, rows = _recent.get(key, (0.0, None))
     started_at = monotonic()
@@ -34,7 +36,7 @@ def read_shared(key: tuple[str, str, int], read: Callable[[], FirstRows | None])
             _recent.clear()
         _recent[key] = (max(started_at + SHARED_STATS_S, ended_at + backoff_s), rows)
     if rows is None:
-        raise QueryTimeoutError(_("The task results cannot be read"))
+        raise QueryTimeoutError(unreadable)
     return rows
 
 

@@ -108,8 +108,17 @@ _SECTIONS: Final[tuple[tuple[Text, tuple[str, ...]], ...]] = (
     (_("Evidence"), ("verdicts", "waits", "interventions")),
 )
 _PHONE_ORDER: Final = (
-    *("overview", "transactions", "task-results", "celery-tasks", "incidents"),
-    *("locks", "queues", "counters", "caches", "workers", "history"),
+    "overview",
+    "transactions",
+    "task-results",
+    "celery-tasks",
+    "incidents",
+    "locks",
+    "queues",
+    "counters",
+    "caches",
+    "workers",
+    "history",
 )
 _PHONE_ENTRIES: Final = 4
 

@@ -28,9 +28,24 @@ from .figures import live_processes
 from .unused_pages import is_task_queue, task_queue_prefixes
 
 NAVIGATION_COUNT_KEYS: Final[tuple[str, ...]] = (
-    *("doubt", "broken", "disputed", "miscounted", "deadlocks", "queues", "caches", "workers"),
-    *("total_locks", "total_counters", "total_queues", "total_caches", "total_transactions"),
-    *("total_workers", "message_queues", "commits", "failed_tasks", "stranded_tasks"),
+    "doubt",
+    "broken",
+    "disputed",
+    "miscounted",
+    "deadlocks",
+    "queues",
+    "caches",
+    "workers",
+    "total_locks",
+    "total_counters",
+    "total_queues",
+    "total_caches",
+    "total_transactions",
+    "total_workers",
+    "message_queues",
+    "commits",
+    "failed_tasks",
+    "stranded_tasks",
 )
 
 

@@ -67,7 +67,14 @@ _STORED_RANK: Final = Case(
 """The rank of a queue that is not failing. It must match the index `concord_queuerec_rank`."""
 _FAILING_RANK: Final = Case(When(disputed="", then=Value(1)), default=Value(0))
 _BUCKET_COLUMNS: Final = (
-    *("key", "start", "published", "acked", "died", "ready", "in_flight", "oldest_ms"),
+    "key",
+    "start",
+    "published",
+    "acked",
+    "died",
+    "ready",
+    "in_flight",
+    "oldest_ms",
 )
 
 

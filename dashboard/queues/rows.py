@@ -20,8 +20,16 @@ from ..lists.filters import FilterGrammar, FilterTerm, TimeSource
 from ..lists.globs import matches_any_glob
 
 TOTALS: Final = (
-    *("published", "acked", "died", "expired", "purged", "moved_in", "moved_out", "redriven"),
-    *("delivered", "lapsed"),
+    "published",
+    "acked",
+    "died",
+    "expired",
+    "purged",
+    "moved_in",
+    "moved_out",
+    "redriven",
+    "delivered",
+    "lapsed",
 )
 INCOMING_TOTALS: Final = ("published", "moved_in", "redriven")
 OUTGOING_TOTALS: Final = ("acked", "died", "expired", "purged", "moved_out")

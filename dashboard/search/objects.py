@@ -273,6 +273,12 @@ def _incidents(text: str, limit: int) -> Iterator[SearchResult]:
 
 _WINDOWED_FINDERS: Final = (_transactions, _transaction_names, _locks, _counters)
 _FINDERS: Final[tuple[Callable[[str, int], Iterator[SearchResult]], ...]] = (
-    *(_queues, _task_results, _celery_tasks, _messages),
-    *(_caches, _rings, _workers, _incidents),
+    _queues,
+    _task_results,
+    _celery_tasks,
+    _messages,
+    _caches,
+    _rings,
+    _workers,
+    _incidents,
 )

@@ -6,6 +6,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from django.db import DatabaseError
+from django.utils.translation import gettext_lazy as _
 
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks.configured_backends import task_backends
@@ -68,7 +69,11 @@ def live_task(result_id: str, _now_ms: int) -> LiveTask | None:
 def first_rows(row_filter: RowFilter, *, now_ms: int, limit: int) -> FirstRows:
     """Return the newest matching tasks, and whether more follow. Raises QueryTimeoutError."""
     key = ("task-results", str(row_filter), limit)
-    return read_shared(key, lambda: _read(row_filter, now_ms, limit))
+    return read_shared(
+        key,
+        lambda: _read(row_filter, now_ms, limit),
+        unreadable=_("The task results cannot be read"),
+    )
 
 
 def count_by_state(_now_ms: int) -> dict[str, int]:

@@ -32,9 +32,21 @@ from .rows import TaskResultRow, whole_ms
 
 _ARGUMENT_CHARS: Final = 200
 FIELDS: Final = (
-    *("id", "state", "task", "queue_name", "attempt_count", "last_attempted_at"),
-    *("enqueued_at", "run_after", "started_at", "ended_at", "duration", "skipped"),
-    *("next_attempt_at", "stop_request", "has_expired"),
+    "id",
+    "state",
+    "task",
+    "queue_name",
+    "attempt_count",
+    "last_attempted_at",
+    "enqueued_at",
+    "run_after",
+    "started_at",
+    "ended_at",
+    "duration",
+    "skipped",
+    "next_attempt_at",
+    "stop_request",
+    "has_expired",
 )
 """The fields and annotations that are read for each row of the task result list.
 

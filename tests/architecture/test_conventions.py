@@ -9,8 +9,14 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 CODE = (
-    *("concord_dashboard", "concord_pytest", "config", "coordination", "dashboard"),
-    *("examples", "bench", "tests"),
+    "concord_dashboard",
+    "concord_pytest",
+    "config",
+    "coordination",
+    "dashboard",
+    "examples",
+    "bench",
+    "tests",
 )
 LONGEST_FUNCTION = 70
 LONGEST_TEMPLATE_LINE = 300

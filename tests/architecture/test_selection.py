@@ -222,13 +222,17 @@ def test_ci_runs_each_case_beyond_the_core_tier_in_one_part(tmp_path):
     suite.write(".ci/matrix-tests", f"tests/whole\n--deselect={deselected}\ntests/sampled core\n")
 
     assert set(suite.collect("--tier", "matrix")) == {
-        *("test_whole_plain", "test_whole_slow"),
-        *("test_sampled_plain", "test_sampled_marked[2]"),
+        "test_whole_plain",
+        "test_whole_slow",
+        "test_sampled_plain",
+        "test_sampled_marked[2]",
     }
     assert set(suite.collect("--tier", "ci-rest")) == {
         "test_whole_alone",
-        *("test_wholesale_slow", "test_wholesale_alone"),
-        *("test_sampled_slow", "test_sampled_alone"),
+        "test_wholesale_slow",
+        "test_wholesale_alone",
+        "test_sampled_slow",
+        "test_sampled_alone",
     }
 
 

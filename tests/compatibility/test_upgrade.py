@@ -37,14 +37,37 @@ QUEUES = ("postgresql", "redis", "sqlite")
 BACKENDS = ("default", "redis")
 CIPHERTEXTS = (
     *(f"{store}_{it}" for store in QUEUES for it in ("messages", "errors", "optimistic")),
-    *("rabbitmq_messages", "outbox", "arguments", "argument_events", "then", "after_commit"),
-    *("continuation", "on_timeout", "fenced", "task_arguments", "task_values", "task_errors"),
-    *("notify_cache", "migrate_cache", "journal", "rejected_value", "rejected_reason"),
+    "rabbitmq_messages",
+    "outbox",
+    "arguments",
+    "argument_events",
+    "then",
+    "after_commit",
+    "continuation",
+    "on_timeout",
+    "fenced",
+    "task_arguments",
+    "task_values",
+    "task_errors",
+    "notify_cache",
+    "migrate_cache",
+    "journal",
+    "rejected_value",
+    "rejected_reason",
 )
 ABANDONED_COMMITS = (
-    *("finished", "three_partly_applied_message", "participant_undecided", "participant_decided"),
-    *("two_undecided", "two_decided", "two_undecided_message", "two_decided_message"),
-    *("three_undecided", "three_decided", "three_undecided_message", "three_decided_message"),
+    "finished",
+    "three_partly_applied_message",
+    "participant_undecided",
+    "participant_decided",
+    "two_undecided",
+    "two_decided",
+    "two_undecided_message",
+    "two_decided_message",
+    "three_undecided",
+    "three_decided",
+    "three_undecided_message",
+    "three_decided_message",
 )
 #: The oldest release that runs a scenario, its class and its variants, in the order of each phase.
 #: A change of settings closes the stores, so scenarios that write with other settings come first.

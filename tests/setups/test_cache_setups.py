@@ -60,14 +60,32 @@ def test_flush_runs_at_read_committed_whatever_the_default(project):
 
 
 GUNICORN = [
-    *(sys.executable, "-m", "gunicorn", WSGI, "--bind", "fd://{fd}", "--preload"),
-    *("--workers", str(WORKERS), "--timeout", str(TIMEOUT_S)),
+    sys.executable,
+    "-m",
+    "gunicorn",
+    WSGI,
+    "--bind",
+    "fd://{fd}",
+    "--preload",
+    "--workers",
+    str(WORKERS),
+    "--timeout",
+    str(TIMEOUT_S),
 ]
 GEVENT = ["--worker-class", "gevent", "--worker-connections", "1", "--keep-alive", "0"]
 UWSGI = [
-    *(sys.executable, "-c", "import pyuwsgi, sys; pyuwsgi.run(sys.argv[1:])", "--module", WSGI),
-    *("--http-socket", "fd://{fd}", "--need-app", "--master", "--die-on-term"),
-    *("--processes", str(WORKERS)),
+    sys.executable,
+    "-c",
+    "import pyuwsgi, sys; pyuwsgi.run(sys.argv[1:])",
+    "--module",
+    WSGI,
+    "--http-socket",
+    "fd://{fd}",
+    "--need-app",
+    "--master",
+    "--die-on-term",
+    "--processes",
+    str(WORKERS),
 ]
 
 

@@ -14,13 +14,30 @@ from tests.support.setups.launching import PACKAGE, TIMEOUT_S, assert_no_failure
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * TIMEOUT_S)]
 
 GUNICORN = [
-    *(sys.executable, "-m", "gunicorn", f"{PACKAGE}.wsgi", "--bind", "fd://{fd}"),
-    *("--workers", "2", "--timeout", str(TIMEOUT_S)),
+    sys.executable,
+    "-m",
+    "gunicorn",
+    f"{PACKAGE}.wsgi",
+    "--bind",
+    "fd://{fd}",
+    "--workers",
+    "2",
+    "--timeout",
+    str(TIMEOUT_S),
 ]
 UWSGI = [
-    *(sys.executable, "-c", "import pyuwsgi, sys; pyuwsgi.run(sys.argv[1:])"),
-    *("--module", f"{PACKAGE}.wsgi", "--http-socket", "fd://{fd}", "--need-app"),
-    *("--master", "--processes", "2", "--die-on-term"),
+    sys.executable,
+    "-c",
+    "import pyuwsgi, sys; pyuwsgi.run(sys.argv[1:])",
+    "--module",
+    f"{PACKAGE}.wsgi",
+    "--http-socket",
+    "fd://{fd}",
+    "--need-app",
+    "--master",
+    "--processes",
+    "2",
+    "--die-on-term",
 ]
 
 

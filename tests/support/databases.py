@@ -31,8 +31,12 @@ WITH_LEDGERS = [
 OURS = ("concord_", "bank_")
 #: A user or group left by one test would stop the next from creating it.
 PEOPLE = (
-    *("django_admin_log", "auth_user_groups", "auth_user_user_permissions", "auth_user"),
-    *("auth_group_permissions", "auth_group"),
+    "django_admin_log",
+    "auth_user_groups",
+    "auth_user_user_permissions",
+    "auth_user",
+    "auth_group_permissions",
+    "auth_group",
 )
 PREPARED = "SELECT gid FROM pg_prepared_xacts WHERE database = current_database()"
 #: A table without pages has no rows. Most of a bank's tables stay so, and need no DELETE.

@@ -7,14 +7,28 @@ from dataclasses import dataclass, field
 from config.servers import Servers
 
 WORKER = (
-    *("-m", "celery", "--quiet", "--app", "config", "worker", "--without-gossip"),
-    *("--without-mingle", "--without-heartbeat", "--loglevel", "ERROR"),
+    "-m",
+    "celery",
+    "--quiet",
+    "--app",
+    "config",
+    "worker",
+    "--without-gossip",
+    "--without-mingle",
+    "--without-heartbeat",
+    "--loglevel",
+    "ERROR",
 )
 COMMANDS: dict[str, tuple[str, ...]] = {
     "prepare": (*WORKER, "--queues", "bank.prepare", "--concurrency", "2", "-n", "prepare@%h"),
     "finish": (
-        *(*WORKER, "--queues", "bank.finish,bank.decide"),
-        *("--concurrency", "2", "-n", "finish@%h"),
+        *WORKER,
+        "--queues",
+        "bank.finish,bank.decide",
+        "--concurrency",
+        "2",
+        "-n",
+        "finish@%h",
     ),
     "call": (*WORKER, "--queues", "bank.call,celery", "--concurrency", "1", "-n", "call@%h"),
     "sweep": ("manage.py", "concord", "sweep"),

@@ -10,8 +10,19 @@ from django.db.models.functions import Coalesce
 from coordination.security.audit.tables import AuditEntry, EntryStatus
 
 ACTION_FIELDS: Final = (
-    *("number", "at", "actor", "entry_point", "address", "action", "object", "name", "reason"),
-    *("final_status", "final_error", "final_before", "final_after"),
+    "number",
+    "at",
+    "actor",
+    "entry_point",
+    "address",
+    "action",
+    "object",
+    "name",
+    "reason",
+    "final_status",
+    "final_error",
+    "final_before",
+    "final_after",
 )
 """The columns of `audited_actions()` that the pages show."""
 REJECTED: Final = (EntryStatus.REFUSED, EntryStatus.FAILED)

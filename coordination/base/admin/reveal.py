@@ -140,6 +140,9 @@ def _reveal_control(request: HttpRequest) -> Text:
         '<input class="vTextField" name="reason" required minlength="{0}" maxlength="{1}" '
         'autocomplete="off" placeholder="{2}" aria-label="{2}"> '
         '<input type="submit" name="{3}" value="{4}">',
-        *(REASON_LENGTH_MIN, REASON_LENGTH_MAX, gettext("Reason")),
-        *(_REVEAL_FIELD, gettext("Reveal values")),
+        REASON_LENGTH_MIN,
+        REASON_LENGTH_MAX,
+        gettext("Reason"),
+        _REVEAL_FIELD,
+        gettext("Reveal values"),
     )

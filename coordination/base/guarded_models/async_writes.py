@@ -7,8 +7,14 @@ from typing import Any
 from coordination.connections.thread_pools import run_in_orm_thread
 
 WRITES = (
-    *("save", "delete", "create", "update", "get_or_create", "update_or_create"),
-    *("bulk_create", "bulk_update"),
+    "save",
+    "delete",
+    "create",
+    "update",
+    "get_or_create",
+    "update_or_create",
+    "bulk_create",
+    "bulk_update",
 )
 
 

@@ -29,8 +29,14 @@ _IMMUTABLE = frozenset(
 _TEXT_FIELDS = (models.CharField, models.TextField, models.FileField)
 _SCALAR_FIELDS = (
     *_TEXT_FIELDS,
-    *(models.BooleanField, models.DateField, models.DecimalField, models.DurationField),
-    *(models.FloatField, models.IntegerField, models.TimeField, models.UUIDField),
+    models.BooleanField,
+    models.DateField,
+    models.DecimalField,
+    models.DurationField,
+    models.FloatField,
+    models.IntegerField,
+    models.TimeField,
+    models.UUIDField,
 )
 _SQLITE_DIGITS = 15
 """The most digits of a decimal that SQLite preserves, because it stores decimals as floats."""

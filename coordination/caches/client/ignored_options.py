@@ -8,7 +8,13 @@ from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.validators import SettingsError, as_flag, as_number, match, single
 
 _ENTRY_KEYS = (
-    *("BACKEND", "LOCATION", "OPTIONS", "TIMEOUT", "KEY_PREFIX", "VERSION", "KEY_FUNCTION"),
+    "BACKEND",
+    "LOCATION",
+    "OPTIONS",
+    "TIMEOUT",
+    "KEY_PREFIX",
+    "VERSION",
+    "KEY_FUNCTION",
     "REVERSE_KEY_FUNCTION",
 )
 _READ_FROM_ENTRY = frozenset({*_ENTRY_KEYS, "timeout"})

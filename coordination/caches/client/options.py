@@ -40,15 +40,27 @@ VALUE_BYTES_MAX = 64 * 1024 * 1024
 LEASE_S = 10.0
 PICKLE = "coordination.caches.codec.PickleSerializer"
 KEYS = (
-    *("MAX_STALENESS", "ON_STALE", "L1", "NOTIFY", "SERIALIZER", "COMPRESSOR"),
-    *("VALUE_BYTES_MAX", "CONNECT", "DEADLINE", "PROTOCOL", "LEASE", "SERVE_STALE_FOR"),
+    "MAX_STALENESS",
+    "ON_STALE",
+    "L1",
+    "NOTIFY",
+    "SERIALIZER",
+    "COMPRESSOR",
+    "VALUE_BYTES_MAX",
+    "CONNECT",
+    "DEADLINE",
+    "PROTOCOL",
+    "LEASE",
+    "SERVE_STALE_FOR",
 )
 L1_KEYS = ("MAX_ENTRIES", "MAX_BYTES")
 _DJANGO_REDIS_FLAGS = ("IGNORE_EXCEPTIONS", "CLOSE_CONNECTION")
 _DJANGO_REDIS_PICKLE = "django_redis.serializers.pickle.PickleSerializer"
 _DJANGO_REDIS_CLIENTS = (
-    *("django_redis.client.DefaultClient", "django_redis.client.default.DefaultClient"),
-    *("django_redis.client.SentinelClient", "django_redis.client.sentinel.SentinelClient"),
+    "django_redis.client.DefaultClient",
+    "django_redis.client.default.DefaultClient",
+    "django_redis.client.SentinelClient",
+    "django_redis.client.sentinel.SentinelClient",
 )
 _CLIENT_ALTERNATIVES = {
     "HerdClient": "get_or_set() prevents stampedes, with OPTIONS['SERVE_STALE_FOR'] if wanted",

@@ -93,8 +93,17 @@ class LocalCopy:
     """This process's in-memory copy of one cached value."""
 
     __slots__ = (
-        *("at_us", "expires", "hits", "number", "payload", "read_at", "shard", "since", "size"),
-        *("unread", "value"),
+        "at_us",
+        "expires",
+        "hits",
+        "number",
+        "payload",
+        "read_at",
+        "shard",
+        "since",
+        "size",
+        "unread",
+        "value",
     )
 
     def __init__(

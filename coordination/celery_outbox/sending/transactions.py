@@ -157,7 +157,10 @@ def _withhold(task: OutgoingTask, connection: BaseDatabaseWrapper) -> None:
 def _send_from_hook(task: OutgoingTask, connection: BaseDatabaseWrapper) -> bool:
     logger.warning(
         "The Celery task %s can be lost, because database %r has no table %s. %s",
-        *(task.name, connection.alias, TABLE, migrate_advice(connection.alias)),
+        task.name,
+        connection.alias,
+        TABLE,
+        migrate_advice(connection.alias),
     )
     if not transaction_events.accepts_hooks(connection):
         return False

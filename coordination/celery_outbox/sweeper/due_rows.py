@@ -91,7 +91,8 @@ def _find_lost(
         if resent or lost:
             logger.warning(
                 "Workers have stopped during Celery tasks: %d are sent again, and %d are lost.",
-                *(resent, lost),
+                resent,
+                lost,
             )
     if first_due.sent_us is not None and (waiting := rows.waiting_queues()):
         seen = surroundings.read(waiting, brokers)

@@ -50,8 +50,10 @@ _WARNINGS: Final = {
     ),
 }
 _MAY_BE_A_STRANGERS: Final = (
-    *(SweepReason.NO_EVIDENCE, SweepReason.TOO_MANY),
-    *(SweepReason.EVICTED, SweepReason.BROKER_HIDDEN),
+    SweepReason.NO_EVIDENCE,
+    SweepReason.TOO_MANY,
+    SweepReason.EVICTED,
+    SweepReason.BROKER_HIDDEN,
 )
 
 

@@ -13,9 +13,14 @@ from coordination.exceptions import CoordinationError, Unroutable
 
 _NO_ROUTE: Final = 312
 _FINAL_IN_AMQP: Final = (
-    *(amqp.AccessRefused, amqp.PreconditionFailed, amqp.ContentTooLarge),
+    amqp.AccessRefused,
+    amqp.PreconditionFailed,
+    amqp.ContentTooLarge,
     # These end the connection, although they answer one command.
-    *(amqp.FrameError, amqp.FrameSyntaxError, amqp.InvalidCommand, amqp.AMQPNotImplementedError),
+    amqp.FrameError,
+    amqp.FrameSyntaxError,
+    amqp.InvalidCommand,
+    amqp.AMQPNotImplementedError,
     struct.error,  # py-amqp cannot encode a declaration
 )
 

@@ -20,7 +20,10 @@ _CLIENT_METHODS: Final = [
     if not name.startswith("_") and name not in ("from_url", "from_pool", "close")
 ]
 _OUTAGES: Final = (
-    *(redis.ConnectionError, redis.TimeoutError, redis.exceptions.RedisClusterException, OSError),
+    redis.ConnectionError,
+    redis.TimeoutError,
+    redis.exceptions.RedisClusterException,
+    OSError,
 )
 
 

@@ -19,9 +19,19 @@ MIDWAY = "MIDWAY"
 # denies access.
 _NOT_SERVING = frozenset(
     {
-        *("LOADING", "BUSY", "MASTERDOWN", READONLY, "OOM"),
-        *("CLUSTERDOWN", "MOVED", "ASK", "TRYAGAIN"),
-        *("MISCONF", "NOREPLICAS", "NOAUTH", "NOPERM"),
+        "LOADING",
+        "BUSY",
+        "MASTERDOWN",
+        READONLY,
+        "OOM",
+        "CLUSTERDOWN",
+        "MOVED",
+        "ASK",
+        "TRYAGAIN",
+        "MISCONF",
+        "NOREPLICAS",
+        "NOAUTH",
+        "NOPERM",
     }
 )
 

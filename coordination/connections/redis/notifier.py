@@ -28,6 +28,7 @@ from coordination.connections.redis.store import RedisStore, Script
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
 from coordination.runtime.process_identity import identity
+from coordination.runtime.slots import Slot
 from coordination.runtime.wakeup import Wakeup, WakeupRegistry
 
 logger = logging.getLogger(__name__)
@@ -71,7 +72,7 @@ class RedisNotifier:
         _close(self._subscriptions)  # safe after a fork: the child sends nothing
         self._wakeups = WakeupRegistry()
         self._mutex = runtime.mutex()
-        self._reader: dict[None, Wakeup] = {}
+        self._reader: Slot[Wakeup] = Slot()
         """Identifies the thread that reads the Pub/Sub connection, by that thread's `Wakeup`
         object.
 
@@ -130,13 +131,13 @@ class RedisNotifier:
             # The waiter's next call to the store reports the error.
             Wakeup.wait(wakeup, max(0.0, min(until - clock.monotonic(), RECONNECT_DELAY_S)))
         except BaseException:
-            if self._reader.get(None) is wakeup:
+            if self._reader.get() is wakeup:
                 # A message may have been read but not delivered. Resubscribing wakes all waiters.
                 _close(self._subscriptions)
             raise
         finally:
-            if self._reader.get(None) is wakeup:
-                self._reader.pop(None)
+            if self._reader.get() is wakeup:
+                self._reader.take()
                 if self._thread_wakeup is not None:
                     self._thread_wakeup.notify()
                 if len(self._wakeups) > 1:
@@ -148,15 +149,15 @@ class RedisNotifier:
 
         Return whether that thread is now the reader.
         """
-        reader = self._reader.setdefault(None, wakeup)
+        reader = self._reader.offer(wakeup)
         if reader is wakeup or self._is_active(reader):
             return reader is wakeup
         with self._mutex:
             # If two threads find the same stale reader, the second must not evict the first.
-            if self._reader.get(None) is reader:
+            if self._reader.get() is reader:
                 _close(self._subscriptions)
-                self._reader.pop(None)
-        return self._reader.setdefault(None, wakeup) is wakeup
+                self._reader.take()
+        return self._reader.offer(wakeup) is wakeup
 
     def _is_active(self, reader: Wakeup) -> bool:
         """Return whether the thread recorded as the Pub/Sub connection's reader may still read it.
@@ -192,8 +193,8 @@ class RedisNotifier:
                 else:
                     wakeup.wait(READ_TIMEOUT_S)
         finally:
-            if self._reader.get(None) is wakeup:
-                self._reader.pop(None)
+            if self._reader.get() is wakeup:
+                self._reader.take()
 
     def _read(self, seconds: float, *, connect_s: float = math.inf) -> None:
         """Read one Pub/Sub message within `seconds`, and wake the waiter that it names.
@@ -210,7 +211,7 @@ class RedisNotifier:
             self._read_at = now
             self._wakeups.notify_all()
             # A waiter that reads would be slow to notice what its `on_missed` callback finds.
-            if (reader := self._reader.get(None)) is not None:
+            if (reader := self._reader.get()) is not None:
                 reader.notify()
             if self._preload is not None:
                 with suppress(CoordinationError):  # the script is then loaded on first use

@@ -38,7 +38,11 @@ from coordination.connections.redis.redis_py_patches import ConnectAttempt
 from coordination.kernel.urls import MALFORMED
 
 _TRANSPORT_METHODS: Final = (
-    *("send_command", "send_packed_command", "read_response", "pack_command", "pack_commands"),
+    "send_command",
+    "send_packed_command",
+    "read_response",
+    "pack_command",
+    "pack_commands",
 )
 _DISCOVERY_METHODS: Final = ("get_master_address", "discover_master", "check_master_state")
 _TIMEOUTS: Final = ("socket_timeout", "socket_connect_timeout")

@@ -18,10 +18,25 @@ from coordination.kernel.suggestions import unknown_message
 from coordination.kernel.urls import MALFORMED, is_well_formed, join_url, split_url, validate_host
 
 IGNORED_OPTIONS: Final = (
-    *("socket_timeout", "socket_connect_timeout", "timeout", "health_check_interval"),
-    *("retry", "retry_on_error", "retry_on_timeout", "protocol", "legacy_responses"),
-    *("decode_responses", "encoding", "encoding_errors", "parser_class", "socket_read_size"),
-    *("lib_name", "lib_version", "driver_info", "maint_notifications_config", "queue_class"),
+    "socket_timeout",
+    "socket_connect_timeout",
+    "timeout",
+    "health_check_interval",
+    "retry",
+    "retry_on_error",
+    "retry_on_timeout",
+    "protocol",
+    "legacy_responses",
+    "decode_responses",
+    "encoding",
+    "encoding_errors",
+    "parser_class",
+    "socket_read_size",
+    "lib_name",
+    "lib_version",
+    "driver_info",
+    "maint_notifications_config",
+    "queue_class",
 )
 """redis-py options that are accepted but have no effect: Concord sets its own timeouts, never
 retries, and does its own encoding and parsing.

@@ -12,8 +12,24 @@ SLOTS = 16_384
 _SCRIPTS = frozenset({"EVAL", "EVALSHA"})
 _KEYLESS = frozenset(
     {
-        *("ACL", "AUTH", "CLIENT", "CLUSTER", "COMMAND", "CONFIG", "DBSIZE", "ECHO", "INFO"),
-        *("LASTSAVE", "PING", "PUBSUB", "REPLICAOF", "ROLE", "SCAN", "SCRIPT", "SELECT", "TIME"),
+        "ACL",
+        "AUTH",
+        "CLIENT",
+        "CLUSTER",
+        "COMMAND",
+        "CONFIG",
+        "DBSIZE",
+        "ECHO",
+        "INFO",
+        "LASTSAVE",
+        "PING",
+        "PUBSUB",
+        "REPLICAOF",
+        "ROLE",
+        "SCAN",
+        "SCRIPT",
+        "SELECT",
+        "TIME",
         "WAIT",
     }
 )

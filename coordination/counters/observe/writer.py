@@ -49,8 +49,17 @@ _NOT_UPDATED = (
     "disputed",
 )  # The auditor sets `disputed`, so the observer must not overwrite it.
 _LOADED = (
-    *("key", "feed_seq", "version", "writes", "initial", "minimum", "maximum", "shards"),
-    *("disputed", "era", "cell"),
+    "key",
+    "feed_seq",
+    "version",
+    "writes",
+    "initial",
+    "minimum",
+    "maximum",
+    "shards",
+    "disputed",
+    "era",
+    "cell",
 )
 
 LOAD = f"""

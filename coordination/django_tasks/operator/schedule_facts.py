@@ -89,8 +89,14 @@ def _read_runs(
     ids = [*schedules_by_run, *_latest_ids(list(unshared), using)]
     tasks = TaskRow.objects.using(using).filter(COUNTS_AS_RUN, pk__in=ids)
     columns = tasks.order_by("-enqueued_at").values_list(
-        *("pk", "call__task", "status", "enqueued_at", "finished_at", "errors"),
-        *(f"call__{SKIPPED}", "is_cancelled"),
+        "pk",
+        "call__task",
+        "status",
+        "enqueued_at",
+        "finished_at",
+        "errors",
+        f"call__{SKIPPED}",
+        "is_cancelled",
     )
     rejections = set(_paths_of_subclasses(Reject))
     runs: dict[str, list[RunFacts]] = defaultdict(list)

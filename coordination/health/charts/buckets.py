@@ -30,14 +30,34 @@ TOTAL: Final = ""
 """The `key` of a bucket that holds the totals for all objects of one kind, such as all queues."""
 
 SUMS: Final = (
-    *("committed", "aborted", "decide_ms", "grants", "waits", "deadlocks", "stale_writes"),
-    *("changes", "published", "acked", "sampled_s", "hits", "fetched"),
-    *("runs", "failures", "started", "wait_ms"),
+    "committed",
+    "aborted",
+    "decide_ms",
+    "grants",
+    "waits",
+    "deadlocks",
+    "stale_writes",
+    "changes",
+    "published",
+    "acked",
+    "sampled_s",
+    "hits",
+    "fetched",
+    "runs",
+    "failures",
+    "started",
+    "wait_ms",
 )
 """The measurements that are added when buckets are merged."""
 PEAKS: Final = (
-    *("decide_ms_max", "in_doubt", "backlog", "dead", "stale_us", "activity"),
-    *("wait_ms_max", "oldest_ms"),
+    "decide_ms_max",
+    "in_doubt",
+    "backlog",
+    "dead",
+    "stale_us",
+    "activity",
+    "wait_ms_max",
+    "oldest_ms",
 )
 """The measurements that keep their maximum, not their sum, when buckets are merged."""
 MEASUREMENTS: Final = (*SUMS, *PEAKS)

@@ -10,6 +10,7 @@ from django.db import connections
 from coordination import conf
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.introspection import has_table
+from coordination.health.doctor.database_roles import DatabaseRole, required_tables
 from coordination.kernel.commit_obstacles import POSTGRESQL, SQLITE, VENDORS, DatabaseFacts
 
 
@@ -34,13 +35,9 @@ def from_server(alias: str) -> DatabaseFacts:
     facts = from_settings(alias)
     if facts.vendor not in VENDORS or facts.mirror_of:
         return facts
-    roles = {"block"}
+    roles = {DatabaseRole.BLOCK}
     if alias == conf.current().transactions.using and facts.vendor == POSTGRESQL:
-        roles.add("coordinator")
-    from coordination.health.doctor.database import (
-        required_tables,  # `from_settings` needs no probe
-    )
-
+        roles.add(DatabaseRole.COORDINATOR)
     tables = required_tables(roles)
     if facts.vendor == SQLITE and _lacks_file(alias):  # connecting would create it
         return replace(facts, missing_tables=tuple(tables))

@@ -10,6 +10,7 @@ from django.core.checks import CheckMessage, Warning  # noqa: A004
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from coordination.connections.postgresql.connection_limits import SESSIONS_BY_LIMIT
+from coordination.health.doctor.database_roles import DatabaseRole, Roles
 
 CHECK_ID: Final = "concord.W130"
 SHARE_MAX: Final = 0.8
@@ -61,7 +62,7 @@ class ConnectionLimit:
         return self.maximum - self.foreign - self.needed
 
 
-def project_needs(roles: Mapping[str, frozenset[str]]) -> Needs:
+def project_needs(roles: Mapping[str, Roles]) -> Needs:
     """Estimate the needs of one `concord run` and the web server, given each database's `roles`."""
     # System checks import this module, and must not pay for loading Celery and the consumers.
     from coordination.queues.declared_consumers import declared_consumers
@@ -76,9 +77,10 @@ def project_needs(roles: Mapping[str, frozenset[str]]) -> Needs:
     needs = {}
     for alias, its_roles in roles.items():
         use = connection_needs.DatabaseUse(
-            has_models=alias in with_models or bool(its_roles - {"locks", "coordinator"}),
-            has_store="locks" in its_roles,
-            is_coordinator="coordinator" in its_roles,
+            has_models=alias in with_models
+            or bool(its_roles - {DatabaseRole.LOCKS, DatabaseRole.COORDINATOR}),
+            has_store=DatabaseRole.LOCKS in its_roles,
+            is_coordinator=DatabaseRole.COORDINATOR in its_roles,
             is_transient=plan.is_transient(alias),
         )
         needs[alias] = connection_needs.of_roles(facts, consumers, use)

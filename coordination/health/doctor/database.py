@@ -1,7 +1,7 @@
 """Check a database: connectivity, version, prepared transactions, durability and migrations."""
 
 import pkgutil
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from importlib import import_module
 from typing import Any
@@ -29,6 +29,12 @@ from coordination.health.doctor import (
     sequences,
 )
 from coordination.health.doctor.connection_budget import Needs
+from coordination.health.doctor.database_roles import (
+    DatabaseRole,
+    Roles,
+    required_tables,
+    tables_of,
+)
 from coordination.kernel.server_advice import ENABLE_PREPARE, PREPARED_MIN
 from coordination.routers import has_locks, migrate_advice, vendor_supports
 from coordination.transactions.participants.registry import participants_by_alias
@@ -36,24 +42,7 @@ from coordination.transactions.participants.registry import participants_by_alia
 VERSION_MIN = 150_000
 MISSING_SCHEMA_ID = "concord.W123"
 PREPARED_SHARE_MAX = 0.8
-_TABLES: Mapping[str, tuple[str, ...]] = {
-    "coordinator": ("concord_transaction", "concord_branch", "concord_event"),
-    "block": ("concord_barrier", "concord_witness"),
-    "xa": ("concord_witness",),
-    "tcc": ("concord_barrier",),
-    "saga": ("concord_barrier",),
-    "locks": (
-        *("concord_event", "concord_lock", "concord_lock_claim", "concord_lock_answer"),
-        *("concord_lock_floor", "concord_counter", "concord_counter_answer"),
-    ),
-}
-_CELERY_TABLES = (
-    "concord_celery_message",
-    "concord_celery_worker",
-    "concord_celery_broker",
-    "concord_celery_purge",
-    "concord_celery_rollup",
-)
+_CELERY_MODELS = ("CeleryMessage", "CeleryWorker", "CeleryBroker", "CeleryPurge", "CeleryRollup")
 _CELERY_SAVE = "concord_celery_save_row"
 _ENTER = "concord_enter"
 """The name of the SQL function that starts a participant's part (branch) of a transaction.
@@ -88,24 +77,19 @@ class PostgresServerStatus:
     encoding: str = "UTF8"
 
 
-def roles_of(alias: str) -> frozenset[str]:
-    """Return the roles that the database `alias` has in Concord.
-
-    The roles are ``coordinator`` (it stores the distributed transactions), ``locks``, ``block`` (it
-    is in ATOMIC_DATABASES), and the mode (``xa``, ``tcc`` or ``saga``) of each transaction
-    participant that uses the database.
-    """
-    roles = {str(one.mode) for one in participants_by_alias().get(alias, ())}
+def roles_of(alias: str) -> Roles:
+    """Return the roles that the database `alias` has in Concord."""
+    roles = {DatabaseRole(one.mode) for one in participants_by_alias().get(alias, ())}
     if alias == conf.current().transactions.using and vendor_supports(alias, "transaction"):
-        roles.add("coordinator")
+        roles.add(DatabaseRole.COORDINATOR)
     if alias in conf.current().atomic_databases and vendor_supports(alias, "barrier"):
-        roles.add("block")
+        roles.add(DatabaseRole.BLOCK)
     if has_locks(alias):
-        roles.add("locks")
+        roles.add(DatabaseRole.LOCKS)
     return frozenset(roles)
 
 
-def probe(alias: str, roles: frozenset[str], needs: Needs | None = None) -> Probe:
+def probe(alias: str, roles: Roles, needs: Needs | None = None) -> Probe:
     """Check one database. An unreachable database is reported, not raised.
 
     `alias` is its key in DATABASES. `roles` says what Concord uses the database for, such as locks,
@@ -119,21 +103,9 @@ def probe(alias: str, roles: frozenset[str], needs: Needs | None = None) -> Prob
             messages: list[CheckMessage] = []
             if connection.vendor == "postgresql":
                 detail, messages = _check_postgresql(cursor, alias, roles, needs or {})
-            tables = connection.introspection.table_names(cursor, include_views=True)
-            missing = _missing_tables(roles, tables)
-            if (
-                not missing
-                and roles & {"xa", "block", "coordinator"}
-                and connection.vendor == "postgresql"
-            ):
-                cursor.execute("SELECT to_regproc(%s) IS NULL", [_ENTER])
-                missing = [f"{_ENTER}()"] if cursor.fetchone()[0] else []
-            if not missing and needs_celery_table(alias):
-                missing = _missing_celery_objects(cursor, tables, vendor=connection.vendor)
-            if not missing and roles:
-                missing = [f"the migration {name}" for name in unapplied_migrations(connection)]
-            messages += [_missing_schema_warning(alias, missing)] if missing else []
-            if not missing and connection.vendor == "postgresql":
+            if missing := _first_missing(connection, cursor, roles):
+                messages.append(_missing_schema_warning(alias, missing))
+            elif connection.vendor == "postgresql":
                 messages += sequences.check(cursor, alias)
     except DjangoError as error:
         # psycopg's message spans several lines.
@@ -145,7 +117,7 @@ def probe(alias: str, roles: frozenset[str], needs: Needs | None = None) -> Prob
 
 
 def _check_postgresql(
-    cursor: Any, alias: str, roles: frozenset[str], needs: Needs
+    cursor: Any, alias: str, roles: Roles, needs: Needs
 ) -> tuple[str, list[CheckMessage]]:
     """Return a description of the server, and its problems.
 
@@ -158,7 +130,7 @@ def _check_postgresql(
     limits = connection_budget.read_limits(cursor, alias, {} if is_pooled else needs)
     detail = _describe(status, connection_budget.describe(limits))
     messages = list(check_server(alias, roles, status, is_pooled=is_pooled))
-    if "locks" in roles and not status.read_only:
+    if DatabaseRole.LOCKS in roles and not status.read_only:
         detail += _restore_detection_note(alias)
     if roles:
         messages += connection_budget.check(alias, limits)
@@ -178,7 +150,7 @@ def _describe(status: PostgresServerStatus, connections_in_use: str) -> str:
 
 
 def check_server(
-    alias: str, roles: frozenset[str], status: PostgresServerStatus, *, is_pooled: bool = False
+    alias: str, roles: Roles, status: PostgresServerStatus, *, is_pooled: bool = False
 ) -> Iterator[CheckMessage]:
     """Yield an error or warning for each server problem that affects Concord's use of a database.
 
@@ -197,8 +169,8 @@ def check_server(
             hint=_writable_hint(alias, is_pooled=is_pooled),
             id="concord.E136",
         )
-    blocks_prepare = "block" in roles and alias not in conf.current().never_prepare
-    if "xa" in roles and status.prepared_max < PREPARED_MIN:
+    blocks_prepare = DatabaseRole.BLOCK in roles and alias not in conf.current().never_prepare
+    if DatabaseRole.XA in roles and status.prepared_max < PREPARED_MIN:
         yield xa_limit_message(alias, status.prepared_max)
     elif blocks_prepare and 0 < status.prepared_max < PREPARED_MIN:  # E292 decides about 0
         yield Warning(
@@ -208,7 +180,7 @@ def check_server(
             id="concord.W122",
         )
     is_nearly_full = status.prepared > PREPARED_SHARE_MAX * status.prepared_max > 0
-    if is_nearly_full and ("xa" in roles or blocks_prepare):
+    if is_nearly_full and (DatabaseRole.XA in roles or blocks_prepare):
         yield Warning(
             f"The server of the database {alias!r} has {status.prepared} of {status.prepared_max} "
             "prepared transactions in use. At the limit, every new branch on this server votes "
@@ -304,23 +276,6 @@ def _pooler_error(alias: str) -> CheckMessage:
     )
 
 
-def required_tables(roles: Iterable[str]) -> list[str]:
-    """Return the tables that a database with these roles needs; see `roles_of`."""
-    return sorted({table for role in roles for table in _TABLES[role]})
-
-
-def _missing_tables(roles: frozenset[str], present: list[str]) -> list[str]:
-    return [table for table in required_tables(roles) if table not in present]
-
-
-def _missing_celery_objects(cursor: Any, present: list[str], *, vendor: str) -> list[str]:
-    missing = [table for table in _CELERY_TABLES if table not in present]
-    if vendor == "postgresql":
-        cursor.execute("SELECT to_regproc(%s) IS NULL", [_CELERY_SAVE])
-        missing += [f"{_CELERY_SAVE}()"] if cursor.fetchone()[0] else []
-    return missing
-
-
 def known_migrations() -> list[str]:
     """Return the sorted names of Concord's migrations, without the cost of importing them."""
     package, _ = MigrationLoader.migrations_module("coordination")
@@ -334,6 +289,29 @@ def unapplied_migrations(connection: BaseDatabaseWrapper) -> list[str]:
     """Return the names of Concord's migrations that are not applied to this database."""
     applied = MigrationRecorder(connection).applied_migrations()
     return [name for name in known_migrations() if ("coordination", name) not in applied]
+
+
+def _first_missing(connection: BaseDatabaseWrapper, cursor: Any, roles: Roles) -> list[str]:
+    """Return the most basic objects that the database lacks."""
+    present = connection.introspection.table_names(cursor, include_views=True)
+
+    def absent(tables: Iterable[str] = (), function: str = "") -> list[str]:
+        names = [table for table in tables if table not in present]
+        if function and connection.vendor == "postgresql":
+            cursor.execute("SELECT to_regproc(%s) IS NULL", [function])
+            names += [f"{function}()"] if cursor.fetchone()[0] else []
+        return names
+
+    if tables := absent(required_tables(roles)):
+        return tables
+    prepares = roles & {DatabaseRole.XA, DatabaseRole.BLOCK, DatabaseRole.COORDINATOR}
+    if prepares and (functions := absent(function=_ENTER)):
+        return functions
+    if needs_celery_table(connection.alias) and (
+        of_outbox := absent(tables_of(_CELERY_MODELS), _CELERY_SAVE)
+    ):
+        return of_outbox
+    return [f"the migration {name}" for name in unapplied_migrations(connection)] if roles else []
 
 
 def _missing_schema_warning(alias: str, missing: list[str]) -> CheckMessage:

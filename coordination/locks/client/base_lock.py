@@ -93,7 +93,7 @@ class BaseLock(WithStatements[Grant]):
         wait_s: float | None,
         *,
         is_cancelled: Callable[[], bool] = never_cancelled,
-        is_block: bool = False,
+        is_with_statement: bool = False,
     ) -> Grant | None:
         """Acquire the lock and return the grant, or None if it is still busy after `wait_s`.
 
@@ -107,12 +107,12 @@ class BaseLock(WithStatements[Grant]):
         self._acquiring[request.id] = request
         try:
             self._check_unused()
-            is_query = self._is_query(wait_s, is_block=is_block)
+            is_query = self._is_query(wait_s, is_with_statement=is_with_statement)
             reused = reenter(
                 self._locks,
                 self.resource,
                 self._options,
-                is_block=is_block,
+                is_with_statement=is_with_statement,
                 only_if_given_up=is_query,
             )
             if reused is not None:
@@ -158,19 +158,23 @@ class BaseLock(WithStatements[Grant]):
 
         return explicit_calls.aacquire(acquire, self._grants_of, is_enforced=self._guard_commits)
 
-    async def _aacquire(self, wait_s: float | None, *, is_block: bool = False) -> Grant | None:
+    async def _aacquire(
+        self, wait_s: float | None, *, is_with_statement: bool = False
+    ) -> Grant | None:
         """Async version of `_acquire()`."""
         if not reuse.is_in_transaction():
             return await self._arequest(wait_s)
         self._check_unused()
         turns = Turns.of(self._locks, self.resource)
         again = partial(
-            self._areuse, is_block=is_block, is_query=self._is_query(wait_s, is_block=is_block)
+            self._areuse,
+            is_with_statement=is_with_statement,
+            is_query=self._is_query(wait_s, is_with_statement=is_with_statement),
         )
         return await turns.acquire(again, self._arequest, wait_s=wait_s)
 
     async def _areuse(
-        self, wait_s: float | None, *, is_block: bool, is_query: bool
+        self, wait_s: float | None, *, is_with_statement: bool, is_query: bool
     ) -> Grant | None:
         """Reuse or upgrade a grant that the transaction of the synchronous caller keeps."""
         request = build_request(self.resource, self._options, is_held_here=True)
@@ -178,10 +182,14 @@ class BaseLock(WithStatements[Grant]):
         def in_transaction() -> None:
             store = self._locks
             self._grant = reenter(
-                store, self.resource, self._options, is_block=is_block, only_if_given_up=is_query
+                store,
+                self.resource,
+                self._options,
+                is_with_statement=is_with_statement,
+                only_if_given_up=is_query,
             )
             if self._grant is None and upgradable(store, request, only_if_given_up=is_query):
-                BaseLock._acquire(self, wait_s, is_block=is_block)
+                BaseLock._acquire(self, wait_s, is_with_statement=is_with_statement)
 
         try:
             await reuse.run_in_transaction(in_transaction)
@@ -208,9 +216,9 @@ class BaseLock(WithStatements[Grant]):
         finally:
             del self._acquiring[request.id]
 
-    def _is_query(self, wait_s: float | None, *, is_block: bool) -> bool:
+    def _is_query(self, wait_s: float | None, *, is_with_statement: bool) -> bool:
         """Return whether the call only asks if the lock is free, even of a `with` statement."""
-        return not is_block and wait_s == 0
+        return not is_with_statement and wait_s == 0
 
     def renew(self) -> None:
         """Call `Grant.renew()`. Raises NotOwner if no grant is held."""
@@ -267,17 +275,17 @@ class BaseLock(WithStatements[Grant]):
         requests = list(self._acquiring.values())
         if held is not None and is_held:
             requests.append(held.request)
-        return not self._user and any(request.context != caller for request in requests)
+        return self._caller.get() is None and any(request.context != caller for request in requests)
 
     def _grants_of(self, acquired: Grant) -> Sequence[Grant]:
         return [acquired]
 
-    def _acquire_block(self) -> Grant:
-        if (grant := self._acquire(self._options.wait_s, is_block=True)) is None:
+    def _acquire_for_statement(self) -> Grant:
+        if (grant := self._acquire(self._options.wait_s, is_with_statement=True)) is None:
             raise self._timeout_error()
         return grant
 
-    def _release_block(self, *, has_failed: bool) -> None:
+    def _release_for_statement(self, *, has_failed: bool) -> None:
         grant, self._grant = self._grant, None
         if grant is None:
             return  # already released inside the block
@@ -291,15 +299,15 @@ class BaseLock(WithStatements[Grant]):
             clean_up_if_interrupted(interruption, partial(release_after_commit, grant))
             raise
 
-    def _has_block_to_release(self) -> bool:
+    def _has_statement_to_release(self) -> bool:
         return self._grant is not None
 
-    async def _aacquire_block(self) -> Grant:
-        if (grant := await self._aacquire(self._options.wait_s, is_block=True)) is None:
+    async def _aacquire_for_statement(self) -> Grant:
+        if (grant := await self._aacquire(self._options.wait_s, is_with_statement=True)) is None:
             raise self._timeout_error()
         return grant
 
-    async def _arelease_block(self, *, has_failed: bool, is_in_transaction: bool) -> None:
+    async def _arelease_for_statement(self, *, has_failed: bool, is_in_transaction: bool) -> None:
         grant, self._grant = self._grant, None
         if grant is None:
             return

@@ -75,7 +75,7 @@ class Reentrancy(BaseLock):
         super().__init__(resource, options)
         self._entries: list[GrantEntry] = []
         """This object's acquisitions, innermost last."""
-        self._blocks: list[GrantEntry] = []
+        self._statement_entries: list[GrantEntry] = []
         """Those of its `with` blocks, even if they were released inside the block."""
 
     def _acquire(
@@ -83,36 +83,40 @@ class Reentrancy(BaseLock):
         wait_s: float | None,
         *,
         is_cancelled: Callable[[], bool] = never_cancelled,
-        is_block: bool = False,
+        is_with_statement: bool = False,
     ) -> Grant | None:
         require_no_event_loop("acquire", "aacquire")
         context = caller_context.current()
         grant = self._held_grant(context) or super()._acquire(
-            wait_s, is_cancelled=is_cancelled, is_block=is_block
+            wait_s, is_cancelled=is_cancelled, is_with_statement=is_with_statement
         )
-        return grant and self._enter(grant, context, is_block=is_block)
+        return grant and self._enter(grant, context, is_with_statement=is_with_statement)
 
-    async def _aacquire(self, wait_s: float | None, *, is_block: bool = False) -> Grant | None:
+    async def _aacquire(
+        self, wait_s: float | None, *, is_with_statement: bool = False
+    ) -> Grant | None:
         context = caller_context.current()
-        grant = self._held_grant(context) or await super()._aacquire(wait_s, is_block=is_block)
-        return grant and self._enter(grant, context, is_block=is_block)
+        grant = self._held_grant(context) or await super()._aacquire(
+            wait_s, is_with_statement=is_with_statement
+        )
+        return grant and self._enter(grant, context, is_with_statement=is_with_statement)
 
-    def _release_block(self, *, has_failed: bool) -> None:
-        if not self._blocks:
+    def _release_for_statement(self, *, has_failed: bool) -> None:
+        if not self._statement_entries:
             return  # `@locked` leaves again if leaving has raised
         try:
-            self._leave_block(has_failed=has_failed)
-            super()._release_block(has_failed=has_failed)
+            self._leave_statement(has_failed=has_failed)
+            super()._release_for_statement(has_failed=has_failed)
         finally:
             self._show_innermost()
 
-    def _has_block_to_release(self) -> bool:
-        return len(self._blocks) > len(self._statements)
+    def _has_statement_to_release(self) -> bool:
+        return len(self._statement_entries) > len(self._statements)
 
-    async def _arelease_block(self, *, has_failed: bool, is_in_transaction: bool) -> None:
+    async def _arelease_for_statement(self, *, has_failed: bool, is_in_transaction: bool) -> None:
         try:
-            self._leave_block(has_failed=has_failed)
-            await super()._arelease_block(
+            self._leave_statement(has_failed=has_failed)
+            await super()._arelease_for_statement(
                 has_failed=has_failed, is_in_transaction=is_in_transaction
             )
         finally:
@@ -134,7 +138,7 @@ class Reentrancy(BaseLock):
             )
         return grant
 
-    def _enter(self, grant: Grant, context: str, *, is_block: bool) -> Grant:
+    def _enter(self, grant: Grant, context: str, *, is_with_statement: bool) -> Grant:
         try:
             entry = GrantEntry(grant, context)
             _held[context, self.store, self.resource] = grant
@@ -144,14 +148,14 @@ class Reentrancy(BaseLock):
                 release_unused([grant])
             self._show_innermost()
             raise
-        self._blocks += [entry] if is_block else []
+        self._statement_entries += [entry] if is_with_statement else []
         grant.use.entries |= {entry.key}
         self._grant = entry
         return entry
 
-    def _leave_block(self, *, has_failed: bool) -> None:
+    def _leave_statement(self, *, has_failed: bool) -> None:
         """End the innermost block's entry. Set `_grant` only if the lock must now be released."""
-        entry, self._grant = self._blocks.pop(), None
+        entry, self._grant = self._statement_entries.pop(), None
         if entry.released:
             return
         entry.use.entries -= {entry.key}

@@ -23,7 +23,7 @@ def reenter(
     resource: Resource,
     options: LockOptions,
     *,
-    is_block: bool,
+    is_with_statement: bool,
     only_if_given_up: bool,
 ) -> Grant | None:
     """Return this thread's grant of the lock for reuse, if its release is waiting for a commit.
@@ -54,7 +54,7 @@ def reenter(
             max_hold_ms=options.max_hold_ms,
             renewals=lease_renewer if options.renew else None,
         )
-        return grant if is_block and not grant.released else NestedGrant(grant)
+        return grant if is_with_statement and not grant.released else NestedGrant(grant)
     except BaseException as error:
         if hold.finish(STATEMENT):
             lease_renewer.release_later(grant)

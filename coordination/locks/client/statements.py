@@ -14,6 +14,7 @@ from coordination.locks.client import caller_context, reuse
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.holds import Hold
 from coordination.locks.client.scopes import LockScope
+from coordination.runtime.slots import Slot
 
 
 class OpenStatement(NamedTuple):
@@ -30,8 +31,8 @@ class WithStatements[G]:
         self._guard_commits = guard_commits
         self._statements: list[OpenStatement] = []
         """Innermost last. They nest only if the lock is reentrant."""
-        self._user: dict[None, str] = {}
-        """The caller whose statements use this object. `setdefault()` claims it atomically."""
+        self._caller: Slot[str] = Slot()
+        """The caller whose statements use this object."""
         self._copies: dict[str, Self] = {}
 
     # What a subclass provides
@@ -44,23 +45,23 @@ class WithStatements[G]:
         """Return whether the object holds what another caller has got from `acquire()`."""
         raise NotImplementedError
 
-    def _acquire_block(self) -> G:
+    def _acquire_for_statement(self) -> G:
         raise NotImplementedError
 
-    async def _aacquire_block(self) -> G:
+    async def _aacquire_for_statement(self) -> G:
         raise NotImplementedError
 
     def _grants_of(self, acquired: G) -> Sequence[Grant]:
         raise NotImplementedError
 
-    def _release_block(self, *, has_failed: bool) -> None:
+    def _release_for_statement(self, *, has_failed: bool) -> None:
         raise NotImplementedError
 
-    def _has_block_to_release(self) -> bool:
-        """Return whether `_release_block` has yet to take the grant of the ending statement."""
+    def _has_statement_to_release(self) -> bool:
+        """Return whether the grant of the ending statement has yet to be released."""
         raise NotImplementedError
 
-    async def _arelease_block(self, *, has_failed: bool, is_in_transaction: bool) -> None:
+    async def _arelease_for_statement(self, *, has_failed: bool, is_in_transaction: bool) -> None:
         raise NotImplementedError
 
     # The statements. A subclass begins them in its own methods, which name the type that they give.
@@ -68,11 +69,11 @@ class WithStatements[G]:
     def _begin_statement(self) -> G:
         own = self._claim()
         try:
-            acquired = own._acquire_block()
+            acquired = own._acquire_for_statement()
             try:
                 own._open(acquired)
             except BaseException:  # from a signal handler
-                own._release_block(has_failed=True)
+                own._release_for_statement(has_failed=True)
                 raise
         except BaseException:
             self._retire(own)
@@ -91,10 +92,10 @@ class WithStatements[G]:
                 statement = own._statements[-1]  # which keeps the holds alive
                 del own._statements[-1]
                 statement.scope.exit(has_failed=kind is not None)
-            own._release_block(has_failed=kind is not None)
+            own._release_for_statement(has_failed=kind is not None)
         except BaseException:
-            if own._has_block_to_release():  # a signal handler can raise as that call begins
-                own._release_block(has_failed=True)
+            if own._has_statement_to_release():  # a signal handler can raise as that call begins
+                own._release_for_statement(has_failed=True)
             raise
         finally:
             self._retire(own)
@@ -102,7 +103,7 @@ class WithStatements[G]:
     async def _abegin_statement(self) -> G:
         own = self._claim()
         try:
-            acquired = await own._aacquire_block()
+            acquired = await own._aacquire_for_statement()
             scope = own._open(acquired)
         except BaseException:
             self._retire(own)
@@ -126,7 +127,7 @@ class WithStatements[G]:
         if statement is not None:
             statement.scope.close(kind)
         try:
-            await own._arelease_block(
+            await own._arelease_for_statement(
                 has_failed=kind is not None,
                 is_in_transaction=statement is not None and statement.scope.is_in_transaction,
             )
@@ -156,16 +157,16 @@ class WithStatements[G]:
         caller = caller_context.current()
         if caller in self._copies:
             return self._copies[caller]
-        if not self._is_acquired_by_other(caller) and self._user.setdefault(None, caller) == caller:
+        if not self._is_acquired_by_other(caller) and self._caller.offer(caller) == caller:
             return self
         copy = self._copy()
-        copy._user[None] = caller
+        copy._caller.offer(caller)
         self._copies[caller] = copy
         return copy
 
     def _retire(self, own: Self) -> None:
         """Undo `_claim`, after the caller's outermost statement."""
-        if not own._statements and (caller := own._user.pop(None, None)) and own is not self:
+        if not own._statements and (caller := own._caller.take()) and own is not self:
             del self._copies[caller]
 
     def _for_acquire(self) -> Self:
@@ -198,7 +199,7 @@ class WithStatements[G]:
         caller = caller_context.current()
         if caller in self._copies:
             return self._copies[caller]
-        if self._user.get(None) == caller:
+        if self._caller.get() == caller:
             return self
         for scope in reversed(guard_scopes.current()):  # as in a `sync_to_async` call
             if scope in by_scope:

@@ -149,7 +149,8 @@ def _make_jobs(using: str) -> list[ObserverLoop]:
     optimistic = HistoryCompactor(using, "optimistic", audit_cursor=FEED_CURSOR)
     pruner = JobSequence(
         *(loop.step for loop in jobs if loop.role is LoopRole.PRUNER),
-        *(optimistic.prune, optimistic.pack),
+        optimistic.prune,
+        optimistic.pack,
         *(partial(_prune_projection, projection) for projection in _projections()),
     )
     packer = JobSequence(*(loop.step for loop in jobs if loop.role is LoopRole.PACKER))

@@ -33,6 +33,7 @@ from coordination.transactions.observe.verifier import AtomicityVerifier
 
 PAGE = 200
 VIOLATED, UNPROVEN = 1, 2
+OBJECT_TYPES = {"locks": "lock", "counters": "counter", "queues": "queue", "caches": "cache"}
 SUMMARIES = {
     "locks": "{grants} lock grants checked, {findings} findings, {gaps} gaps",
     "counters": "{changes} counter changes checked, {findings} findings, {gaps} gaps",
@@ -96,7 +97,7 @@ def handle(options: Mapping[str, Any]) -> int:
     violated, unproven = bool(findings), checked < requested
     if options["gid"] is None:
         for name, result in _histories():
-            remaining = unacknowledged(using, name.removesuffix("s"), result.findings)
+            remaining = unacknowledged(using, OBJECT_TYPES[name], result.findings)
             acknowledged += len(result.findings) - len(remaining)
             report[name] = result.as_json() | {"findings": remaining}
             violated |= bool(remaining)

@@ -107,7 +107,8 @@ def pick_message(
     return retry_if_unknown(
         lambda deadline_ms: int(
             store.pick(
-                *(source, message),
+                source,
+                message,
                 to=to,
                 op=op,
                 dead_letters_of=dead_letters_of,

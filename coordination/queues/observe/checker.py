@@ -129,7 +129,13 @@ class QueueAuditState:
 
 
 _STORED_FIELDS = (
-    *("era", "version", "found", "missing", "misplaced", "came", "published"),
+    "era",
+    "version",
+    "found",
+    "missing",
+    "misplaced",
+    "came",
+    "published",
     "generation",
 )
 _Violation = tuple[QueueViolationKind, str, dict[str, Any]]

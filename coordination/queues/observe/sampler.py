@@ -52,8 +52,16 @@ RETRY_S, RETRY_S_MAX = 1.0, 10.0
 
 _COUNTS: Final = ("delivered", "acked", "died", "expired", "lapsed")
 _TOTALS: Final = (
-    *("published", "acked", "died", "expired", "purged", "moved_in", "moved_out", "redriven"),
-    *("delivered", "lapsed"),
+    "published",
+    "acked",
+    "died",
+    "expired",
+    "purged",
+    "moved_in",
+    "moved_out",
+    "redriven",
+    "delivered",
+    "lapsed",
 )
 _GAUGES: Final = ("ready", "grouped", "delayed", "in_flight", "dead")
 _TYPES: Final = {

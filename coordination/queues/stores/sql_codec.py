@@ -51,8 +51,16 @@ _STATES = {
     MessageStage.IN_FLIGHT: MessageState.IN_FLIGHT,
 }
 TOTAL_COLUMNS = (
-    *("published", "acked", "dead", "expired", "purged", "moved_in", "moved_out", "redriven"),
-    *("delivered", "lapsed"),
+    "published",
+    "acked",
+    "dead",
+    "expired",
+    "purged",
+    "moved_in",
+    "moved_out",
+    "redriven",
+    "delivered",
+    "lapsed",
 )
 COUNTED_MAX = 2_000_000
 INSPECTED_MAX = 5_000

@@ -22,8 +22,23 @@ Entry = Mapping[str, Any]
 """An entry's columns as JSON values."""
 
 HASHED_COLUMNS: Final = (
-    *("number", "at", "status", "intent_id", "action", "object", "name", "actor", "entry_point"),
-    *("address", "reason", "before", "after", "error", "source", "key_id", "previous"),
+    "number",
+    "at",
+    "status",
+    "intent_id",
+    "action",
+    "object",
+    "name",
+    "actor",
+    "entry_point",
+    "address",
+    "reason",
+    "before",
+    "after",
+    "error",
+    "source",
+    "key_id",
+    "previous",
 )
 
 

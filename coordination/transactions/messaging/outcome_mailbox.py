@@ -246,7 +246,9 @@ class Mailbox:
         while True:
             try:
                 reply = self._store.blocking(
-                    *("BLPOP", self.address, BLOCK_MS / 1000),
+                    "BLPOP",
+                    self.address,
+                    BLOCK_MS / 1000,
                     block_ms=BLOCK_MS,
                     deadline_ms=REPLY_TIMEOUT_MS,
                 )

@@ -40,22 +40,33 @@ DECLARATIONS = {
     "task_options": "task_options(max_attempts=2)",
 }
 ONLY_IMPORTED = {
-    *(
-        "CommitRefused",
-        "Context",
-        "Grant",
-        "TaskCancelled",
-        "TaskDeadLettered",
-        "TaskDiscarded",
-        "TaskExpired",
-        "TaskInterrupted",
-    ),
-    *("aread_fence", "read_fence", "pause_schedule", "resume_schedule", "report_progress"),
+    "CommitRefused",
+    "Context",
+    "Grant",
+    "TaskCancelled",
+    "TaskDeadLettered",
+    "TaskDiscarded",
+    "TaskExpired",
+    "TaskInterrupted",
+    "aread_fence",
+    "read_fence",
+    "pause_schedule",
+    "resume_schedule",
+    "report_progress",
 }
 """Types that Concord instantiates, and operations. A module imports them for its functions."""
 NEEDS_MODELS = {
-    *("Delivery", "consumer", "fenced_value", "queue"),
-    *("QueueBackend", "cancel", "enqueue_many", "get_progress", "retry", "run_now", "stop"),
+    "Delivery",
+    "consumer",
+    "fenced_value",
+    "queue",
+    "QueueBackend",
+    "cancel",
+    "enqueue_many",
+    "get_progress",
+    "retry",
+    "run_now",
+    "stop",
 }
 """These are built on models, so no release has offered them before `django.setup()`."""
 

@@ -89,8 +89,13 @@ def test_misplaced_key_is_an_error_also_in_a_process_that_runs_no_checks(backend
 @pytest.mark.parametrize(
     "location",
     [
-        *("", "localhost:6379", "redis://host/1?colour=red", "redis://host/cache"),
-        *(["redis://:secret@a/cache", "redis://b/1"], [], [["redis://:secret@a/1"]]),
+        "",
+        "localhost:6379",
+        "redis://host/1?colour=red",
+        "redis://host/cache",
+        ["redis://:secret@a/cache", "redis://b/1"],
+        [],
+        [["redis://:secret@a/1"]],
     ],
 )
 def test_location_must_be_a_redis_url(backend: str, location: Any) -> None:

@@ -359,10 +359,22 @@ async def test_ignore_exceptions_turns_an_outage_into_misses(make, dead):
     assert cache.get_or_set("a", "plain") == "plain"
     assert calls == [1]
     results = [
-        *(cache.set("a", 1), cache.add("a", 1), cache.delete("a"), cache.touch("a")),
-        *(cache.incr("a"), cache.decr("a"), cache.set_many({"a": 1}), cache.delete_many(["a"])),
-        *(cache.clear(), cache.delete_pattern("*"), cache.keys("*"), cache.has_key("a")),
-        *(cache.ttl("a"), cache.persist("a"), await cache.aset("a", 1), await cache.aincr("a")),
+        cache.set("a", 1),
+        cache.add("a", 1),
+        cache.delete("a"),
+        cache.touch("a"),
+        cache.incr("a"),
+        cache.decr("a"),
+        cache.set_many({"a": 1}),
+        cache.delete_many(["a"]),
+        cache.clear(),
+        cache.delete_pattern("*"),
+        cache.keys("*"),
+        cache.has_key("a"),
+        cache.ttl("a"),
+        cache.persist("a"),
+        await cache.aset("a", 1),
+        await cache.aincr("a"),
     ]
     assert not any(results)
 

@@ -8,8 +8,16 @@ from coordination.caches.core.staleness_check import diff_reports, format_durati
 def report(number: int, **words: Any) -> dict[str, Any]:
     figures = dict.fromkeys(
         (
-            *("hits", "fetched", "absent", "gaps", "above", "compared"),
-            *("stale_us", "error_us", "bound_us", "lag_us"),
+            "hits",
+            "fetched",
+            "absent",
+            "gaps",
+            "above",
+            "compared",
+            "stale_us",
+            "error_us",
+            "bound_us",
+            "lag_us",
         ),
         0,
     )

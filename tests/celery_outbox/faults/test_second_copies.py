@@ -91,7 +91,9 @@ def test_deferred_mark_is_written_once_when_its_process_ends(site, ending):
         "INSERT INTO concord_celery_worker (id, node, worker, queue, since_us, seen_us, prefetch, "
         "claims, is_receiving) SELECT %s, %s, 'w', %s, 0, extract(epoch FROM now()) * 1e6, 0, "
         "true, false",
-        *(ending, site.name, ending),
+        ending,
+        site.name,
+        ending,
     )
     program = f"""
 {"from gevent import monkey; monkey.patch_all()" * (ending == "gevent")}

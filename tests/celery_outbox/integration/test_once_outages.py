@@ -93,7 +93,11 @@ def test_unstarted_task_is_postponed_without_a_crash(run_task):
 def test_task_that_is_cut_off_is_postponed_without_its_continuations(run_task):
     run = covered()
 
-    result = run_task(run, lambda: (run.continuations.append("replacement"), lose_connection()))
+    def replace_and_lose_connection():
+        run.continuations.append("replacement")
+        lose_connection()
+
+    result = run_task(run, replace_and_lose_connection)
 
     assert isinstance(result, RunPostponed)
     assert (run.is_cut_off, run.continuations, effects()) == (True, [], [])
@@ -102,9 +106,11 @@ def test_task_that_is_cut_off_is_postponed_without_its_continuations(run_task):
 def test_last_allowed_crash_fails_with_the_error_of_the_database(run_task):
     starts = []
 
-    result = run_task(
-        covered(crashes=CRASHES_MAX - 1), lambda: (starts.append(1), lose_connection())
-    )
+    def start_and_lose_connection():
+        starts.append(1)
+        lose_connection()
+
+    result = run_task(covered(crashes=CRASHES_MAX - 1), start_and_lose_connection)
 
     assert (type(result), starts) == (OperationalError, [1])
 

@@ -16,8 +16,15 @@ from tests.support.celery_outbox.comparison.sites import (
 )
 
 SIGNALS = {
-    *("before_task_publish", "after_task_publish", "task_received", "task_prerun"),
-    *("task_success", "task_failure", "task_retry", "task_revoked", "task_postrun"),
+    "before_task_publish",
+    "after_task_publish",
+    "task_received",
+    "task_prerun",
+    "task_success",
+    "task_failure",
+    "task_retry",
+    "task_revoked",
+    "task_postrun",
 }
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]

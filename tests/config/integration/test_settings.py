@@ -21,8 +21,18 @@ PRODUCTION = {
     "ENCRYPTION_KEYS": f"1:{'e' * 43}",
 }
 OURS = (
-    *("DEBUG", "DEMO", "HTTPS", "SECRET_KEY", "STATIC_MANIFEST", "ALLOWED_HOSTS", "ORIGINS"),
-    *("BROKER", "FAILPOINTS", "CONN_MAX_AGE", "STATIC_ROOT", "PORT"),
+    "DEBUG",
+    "DEMO",
+    "HTTPS",
+    "SECRET_KEY",
+    "STATIC_MANIFEST",
+    "ALLOWED_HOSTS",
+    "ORIGINS",
+    "BROKER",
+    "FAILPOINTS",
+    "CONN_MAX_AGE",
+    "STATIC_ROOT",
+    "PORT",
 )
 
 

@@ -104,8 +104,13 @@ def test_secrets_have_no_defaults():
     assert secrets == {
         (name, ":?")
         for name in (
-            *("SECRET_KEY", "POSTGRES_PASSWORD", "REDIS_PASSWORD", "RABBITMQ_PASSWORD"),
-            *("SIGNING_KEYS", "ENCRYPTION_KEYS", "AUDIT_KEYS"),
+            "SECRET_KEY",
+            "POSTGRES_PASSWORD",
+            "REDIS_PASSWORD",
+            "RABBITMQ_PASSWORD",
+            "SIGNING_KEYS",
+            "ENCRYPTION_KEYS",
+            "AUDIT_KEYS",
         )
     }
 

@@ -72,6 +72,6 @@ def test_next_waiter_takes_over_an_abandoned_reader_role(own: OwnRedis) -> None:
     with ThreadPoolExecutor() as pool:
         pool.submit(second)
         until(lambda: len(lock("a").info().waiters) == 1)
-        until(lambda: bells._reader.get(None) not in (None, gone))
+        until(lambda: bells._reader.get() not in (None, gone))
         first.release()
         assert heard.wait(BEFORE_EXPIRY_S)

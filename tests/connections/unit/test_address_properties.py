@@ -27,14 +27,40 @@ SCHEMES = {
 }
 PUNCTUATION = (*"@:/?#[]%&=,; '\"\n\0", "%40", "1", "℀", "\udc80")
 TLS_OPTIONS = (
-    *("ssl_ca_certs", "ssl_ca_data", "ssl_ca_path", "ssl_cert_reqs", "ssl_certfile"),
-    *("ssl_check_hostname", "ssl_ciphers", "ssl_exclude_verify_flags"),
-    *("ssl_include_verify_flags", "ssl_keyfile", "ssl_min_version", "ssl_password"),
+    "ssl_ca_certs",
+    "ssl_ca_data",
+    "ssl_ca_path",
+    "ssl_cert_reqs",
+    "ssl_certfile",
+    "ssl_check_hostname",
+    "ssl_ciphers",
+    "ssl_exclude_verify_flags",
+    "ssl_include_verify_flags",
+    "ssl_keyfile",
+    "ssl_min_version",
+    "ssl_password",
 )
 PARAMETERS = (
-    *(*TLS_OPTIONS, "db", "ssl", "max_connections", "socket_timeout", "host", "port", "path"),
-    *("sentinel_ssl", "sentinel_db", "client_name", "cacertfile", "keyfile", "verify", "heartbeat"),
-    *("connect_timeout", "connection_timeout", "channel_max", "auth_mechanism", "unknown"),
+    *TLS_OPTIONS,
+    "db",
+    "ssl",
+    "max_connections",
+    "socket_timeout",
+    "host",
+    "port",
+    "path",
+    "sentinel_ssl",
+    "sentinel_db",
+    "client_name",
+    "cacertfile",
+    "keyfile",
+    "verify",
+    "heartbeat",
+    "connect_timeout",
+    "connection_timeout",
+    "channel_max",
+    "auth_mechanism",
+    "unknown",
 )
 VALUES = texts(
     "1", "-1", "true", "none", "1e999", "9" * 400, "9" * 306, "²", "%00", ".", max_size=2

@@ -64,7 +64,12 @@ def test_slot_map_is_parsed_from_cluster_slots() -> None:
     found = SlotMap.read(reply, default_host="10.0.0.1")
 
     assert [found.owners[slot] for slot in (0, 99, 100, 200, 201, 300)] == [
-        *(ONE, ONE, TWO, TWO, None, TWO)
+        ONE,
+        ONE,
+        TWO,
+        TWO,
+        None,
+        TWO,
     ]
     assert (found.primaries, found.replicas) == ((ONE, TWO), (THREE,))
 

@@ -159,7 +159,12 @@ def test_changes_are_recorded_and_audited_on_every_store(using: str, name: str) 
     assert (verdict.state, verdict.reason) == ("HOLDS", "")
     assert [(c["store"], c["names"]) for c in verdict.evidence["comparisons"]] == [(using, 1)]
     assert [kind for kind, _ in events(name, store=using)] == [
-        *("added", "compare_and_set", "added", "added", "added", "added")
+        "added",
+        "compare_and_set",
+        "added",
+        "added",
+        "added",
+        "added",
     ]
     assert counter(name).history(1)[0].actor == "ada"
 

@@ -36,8 +36,15 @@ def test_axe_detects_planted_violations(web: Web, open_tab: OpenTab) -> None:
 def test_empty_pages_are_accessible(web: Web, open_tab: OpenTab) -> None:
     with open_tab(web, lock_operator()) as page:
         for address in (
-            *("/", "/transactions/", "/locks/", "/counters/", "/queues/", "/caches/", "/waits/"),
-            *("/workers/", "/verdicts/atomicity/"),
+            "/",
+            "/transactions/",
+            "/locks/",
+            "/counters/",
+            "/queues/",
+            "/caches/",
+            "/waits/",
+            "/workers/",
+            "/verdicts/atomicity/",
         ):
             live(page, address)
             examine(page, f"{address} empty")

@@ -95,10 +95,29 @@ def test_sql_state_counts_match_the_rows() -> None:
 
 
 FILTERS = (
-    *("", *(f"state:{state}" for state in LOCK_STATES), "-state:held", "state:held,free"),
-    *("name:?", "name:d,h", "-name:d", "owner:a", "owner:b*", "-owner:a", "queue:>0", "queue:>=2"),
-    *("queue:<1", "queue:<=1", "-queue:>0", "store:redis", "-store:redis", "kind:lock,semaphore"),
-    *("w", '"billing-2"', '"THREAD:A"', "state:held queue:>1 owner:*", "window:all"),
+    "",
+    *(f"state:{state}" for state in LOCK_STATES),
+    "-state:held",
+    "state:held,free",
+    "name:?",
+    "name:d,h",
+    "-name:d",
+    "owner:a",
+    "owner:b*",
+    "-owner:a",
+    "queue:>0",
+    "queue:>=2",
+    "queue:<1",
+    "queue:<=1",
+    "-queue:>0",
+    "store:redis",
+    "-store:redis",
+    "kind:lock,semaphore",
+    "w",
+    '"billing-2"',
+    '"THREAD:A"',
+    "state:held queue:>1 owner:*",
+    "window:all",
 )
 
 

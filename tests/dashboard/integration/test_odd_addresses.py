@@ -27,8 +27,27 @@ VALUES = [
     ),
 ]
 PARAMETERS = (
-    *("q", "add", "name", "key", "store", "older", "newer", "sort", "range", "window", "topic"),
-    *("filter", "format", "suggest", "text", "database", "seed", "before", "after", "queue", "id"),
+    "q",
+    "add",
+    "name",
+    "key",
+    "store",
+    "older",
+    "newer",
+    "sort",
+    "range",
+    "window",
+    "topic",
+    "filter",
+    "format",
+    "suggest",
+    "text",
+    "database",
+    "seed",
+    "before",
+    "after",
+    "queue",
+    "id",
 )
 
 

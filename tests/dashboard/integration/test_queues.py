@@ -52,7 +52,14 @@ pytestmark = [
 ]
 
 ODD_NAMES = (
-    *("a/b/c", "a//b", "../secret", "100%", "q?x#y", "my file [1] 2", "ö:ß", '"x"'),
+    "a/b/c",
+    "a//b",
+    "../secret",
+    "100%",
+    "q?x#y",
+    "my file [1] 2",
+    "ö:ß",
+    '"x"',
     "<script>alert(1)</script>",
 )
 STATES = {
@@ -129,9 +136,22 @@ def test_the_first_page_reads_only_its_queues() -> None:
 
 
 FILTERS = (
-    *("", *(f"state:{state}" for state in QUEUE_STATES), "-state:flowing", "state:backing-up,idle"),
-    *("name:?", "name:l*", "-name:d", "store:database", "-store:database"),
-    *("dead:>0", "dead:<3", "-dead:>=3", "ready:>4", "ready:<=4", "l", '"DATABASE L"'),
+    "",
+    *(f"state:{state}" for state in QUEUE_STATES),
+    "-state:flowing",
+    "state:backing-up,idle",
+    "name:?",
+    "name:l*",
+    "-name:d",
+    "store:database",
+    "-store:database",
+    "dead:>0",
+    "dead:<3",
+    "-dead:>=3",
+    "ready:>4",
+    "ready:<=4",
+    "l",
+    '"DATABASE L"',
     "state:dead dead:>2 store:database",
 )
 
@@ -245,8 +265,15 @@ def test_the_queue_page_shows_statistics_dead_letters_and_balance() -> None:
     sweep(made, BulkAction.REDRIVE, BulkState.RUNNING, done=200, at_most=1_000)
     text = signed_in(viewer()).get("/queues/redis/emails").content.decode()
     for said in (
-        *("1,204", "63,508", "Accounted for", "Missing", "550 no such user", first),
-        *("emails.dlq", "Dead letters", "You need the permission coordination.pause_queue"),
+        "1,204",
+        "63,508",
+        "Accounted for",
+        "Missing",
+        "550 no such user",
+        first,
+        "emails.dlq",
+        "Dead letters",
+        "You need the permission coordination.pause_queue",
     ):
         assert said in text, said
     found = one_queue.queue_detail(made.key, now_ms())
@@ -307,16 +334,17 @@ def test_the_message_page_shows_its_history_across_queues() -> None:
     row.save()
     text = signed_in(viewer()).get(message_url("redis", sent)).content.decode()
     for words in (
-        *(
-            "Published",
-            "Reserved",
-            "attempt 2",
-            "Attempt failed",
-            "Dead-lettered",
-            "Arrived in the dead-letter queue",
-        ),
-        *("Redriven", "by ann: the address book is back", "550 no such user"),
-        *("Dead letter", "emails.dlq"),
+        "Published",
+        "Reserved",
+        "attempt 2",
+        "Attempt failed",
+        "Dead-lettered",
+        "Arrived in the dead-letter queue",
+        "Redriven",
+        "by ann: the address book is back",
+        "550 no such user",
+        "Dead letter",
+        "emails.dlq",
     ):
         assert words in text, words
 

@@ -42,10 +42,24 @@ def test_all_pages_render_without_the_projects_templates_static_files_or_admin(s
     observe(story := in_doubt())
     client = signed_in(make_user("root", is_superuser=True, is_staff=True))
     for page in (
-        *("", "workers/", "waits/", "interventions/", "transactions/", "ring/", "lab/", "locks/"),
-        *("counters/", "queues/", "caches/", "verdicts/counter_history/", "caches/catalog/"),
-        *("locks/redis/lock/stock:7", "counters/redis/stock:7", "queues/redis/emails"),
-        *(f"message/redis/{message}", f"transactions/{story.gid}/"),
+        "",
+        "workers/",
+        "waits/",
+        "interventions/",
+        "transactions/",
+        "ring/",
+        "lab/",
+        "locks/",
+        "counters/",
+        "queues/",
+        "caches/",
+        "verdicts/counter_history/",
+        "caches/catalog/",
+        "locks/redis/lock/stock:7",
+        "counters/redis/stock:7",
+        "queues/redis/emails",
+        f"message/redis/{message}",
+        f"transactions/{story.gid}/",
     ):
         response = client.get(f"/ops/concord/{page}")
         assert response.status_code == 200, page

@@ -28,9 +28,20 @@ def test_pages_with_data_render_without_undefined_variables() -> None:
     client = signed_in(make_user("root", is_superuser=True, is_staff=True))
     with crew():
         for url in (
-            *("/", "/workers/", "/waits/", "/interventions/", "/transactions/", "/ring/"),
-            *("/locks/", "/counters/", "/queues/", "/caches/", "/verdicts/counter_history/"),
-            *("/locks/redis/lock/stock:7", "/counters/redis/stock:7", "/queues/redis/emails"),
+            "/",
+            "/workers/",
+            "/waits/",
+            "/interventions/",
+            "/transactions/",
+            "/ring/",
+            "/locks/",
+            "/counters/",
+            "/queues/",
+            "/caches/",
+            "/verdicts/counter_history/",
+            "/locks/redis/lock/stock:7",
+            "/counters/redis/stock:7",
+            "/queues/redis/emails",
             "/caches/catalog/",
         ):
             assert client.get(url).status_code == HTTPStatus.OK, url

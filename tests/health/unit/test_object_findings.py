@@ -7,12 +7,26 @@ from coordination.health.root_causes import group
 from coordination.health.types import Cause, Health, HealthStatus, Problem
 
 NOT_ABOUT_OBJECTS = {
-    *("not_migrated", "grant_missing", "commit_unsupported", "sessions_blocked", "database_slow"),
-    *("key_missing", "calls_rejected", "module_skipped", "data_abandoned", "verdict_overdue"),
-    *("orphan_branch", "vacuum_blocked", "events_dropped"),
+    "not_migrated",
+    "grant_missing",
+    "commit_unsupported",
+    "sessions_blocked",
+    "database_slow",
+    "key_missing",
+    "calls_rejected",
+    "module_skipped",
+    "data_abandoned",
+    "verdict_overdue",
+    "orphan_branch",
+    "vacuum_blocked",
+    "events_dropped",
     # These count ended work, whose rows already say that it has failed.
-    *("commits_stopped", "aborts_spiking", "participant_failing"),
-    *("celery_task_failing", "celery_tasks_failed", "celery_tasks_discarded"),
+    "commits_stopped",
+    "aborts_spiking",
+    "participant_failing",
+    "celery_task_failing",
+    "celery_tasks_failed",
+    "celery_tasks_discarded",
 }
 
 

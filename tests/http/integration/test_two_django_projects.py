@@ -38,9 +38,18 @@ class Project:
 
     def start(self) -> None:
         command = [
-            *(sys.executable, "-m", "uvicorn", "tests.support.http.remote_project:server"),
-            *("--host", "127.0.0.1", "--port", str(self.port), "--lifespan", "off"),
-            *("--log-level", "warning"),
+            sys.executable,
+            "-m",
+            "uvicorn",
+            "tests.support.http.remote_project:server",
+            "--host",
+            "127.0.0.1",
+            "--port",
+            str(self.port),
+            "--lifespan",
+            "off",
+            "--log-level",
+            "warning",
         ]
         with self._log.open("ab") as log:
             self.process = subprocess.Popen(

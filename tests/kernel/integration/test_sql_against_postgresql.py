@@ -15,8 +15,26 @@ pytestmark = [pytest.mark.django_db, pytest.mark.core]
 
 STATEMENTS = 1500
 TRAPS = [
-    *("'", '"', "\\", "\\'", "`", "$$", "$a$", "$A$", "--", "/*", "*/", ";", "\n", "\r", "e", "é"),
-    *(" UPDATE t ", " DELETE FROM t ", " FOR SHARE ", " INTO u "),
+    "'",
+    '"',
+    "\\",
+    "\\'",
+    "`",
+    "$$",
+    "$a$",
+    "$A$",
+    "--",
+    "/*",
+    "*/",
+    ";",
+    "\n",
+    "\r",
+    "e",
+    "é",
+    " UPDATE t ",
+    " DELETE FROM t ",
+    " FOR SHARE ",
+    " INTO u ",
 ]
 # VALUE and NAME stand for random ones, and each space for a random gap.
 SHAPES = [

@@ -33,7 +33,7 @@ REQUEST = LockRequest(
     metadata='{"why": "test"}',
     result_ttl_ms=1_000,
 )
-BORN = Stat(*(5, 5, 1_000, 1_000), *(0, 0, 0), *(7, 0, 0), 5)
+BORN = Stat(5, 5, 1_000, 1_000, 0, 0, 0, 7, 0, 0, 5)
 
 
 @pytest.mark.parametrize("name", ["a/b", "a.b", ".", "..", "/", "ä:b", "%2F", "zookeeper", "a@b,c"])

@@ -195,7 +195,9 @@ def test_an_error_stops_an_action_on_selected_messages(using):
     preview = selection.preview(replace(messages_of(q), ids=tuple(ids)), MOVE)
     result = apply(preview, MOVE, to=target.name)
     assert [outcome for _, outcome in result.outcomes] == [
-        *(PickOutcome.DONE, PickOutcome.FAILED, PickOutcome.SKIPPED)
+        PickOutcome.DONE,
+        PickOutcome.FAILED,
+        PickOutcome.SKIPPED,
     ]
     assert ready_ids(q) == set(ids[1:])
 

@@ -18,9 +18,19 @@ import coordination
 
 # A module is imported only if it is needed, because a release cannot import the later ones.
 MODULES = (
-    *("scenarios", "security", "monitoring", "failures"),
-    *("open_transactions", "queued_work", "packed_history", "interrupted_work"),
-    *("shared_commits", "deferred_work", "controlled_tasks", "store_upkeep", "celery_outbox"),
+    "scenarios",
+    "security",
+    "monitoring",
+    "failures",
+    "open_transactions",
+    "queued_work",
+    "packed_history",
+    "interrupted_work",
+    "shared_commits",
+    "deferred_work",
+    "controlled_tasks",
+    "store_upkeep",
+    "celery_outbox",
     "follow_ups",
 )
 FENCE_TRIGGER = """

@@ -14,15 +14,20 @@ __all__ = ["all_stores", "migrated", "project"]
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * TIMEOUT_S)]
 
 UWSGI = [
-    *(sys.executable, "-c", "import pyuwsgi, sys; pyuwsgi.run(sys.argv[1:])"),
-    *(
-        "--module",
-        "tests.support.runtime.uwsgi_application",
-        "--http-socket",
-        "fd://{fd}",
-        "--need-app",
-    ),
-    *("--master", "--processes", "1", "--die-on-term", "--reload-mercy", "1"),
+    sys.executable,
+    "-c",
+    "import pyuwsgi, sys; pyuwsgi.run(sys.argv[1:])",
+    "--module",
+    "tests.support.runtime.uwsgi_application",
+    "--http-socket",
+    "fd://{fd}",
+    "--need-app",
+    "--master",
+    "--processes",
+    "1",
+    "--die-on-term",
+    "--reload-mercy",
+    "1",
 ]
 
 
@@ -75,16 +80,20 @@ def test_celery_worker_with_the_gevent_pool(project):
     project.settings["COORDINATION"]["PARTICIPANTS"] = [("shop.*", "setup")]
     project.passes("only_migrate")
     worker = [
-        *(
-            sys.executable,
-            "-m",
-            "celery",
-            "--app",
-            "tests.support.runtime.celery_project",
-            "worker",
-        ),
-        *("--pool", "gevent", "--concurrency", "10", "--without-mingle", "--without-gossip"),
-        *("--queues", "celery,setup.prepare,setup.finish,setup.decide"),
+        sys.executable,
+        "-m",
+        "celery",
+        "--app",
+        "tests.support.runtime.celery_project",
+        "worker",
+        "--pool",
+        "gevent",
+        "--concurrency",
+        "10",
+        "--without-mingle",
+        "--without-gossip",
+        "--queues",
+        "celery,setup.prepare,setup.finish,setup.decide",
     ]
 
     with project.served(worker):

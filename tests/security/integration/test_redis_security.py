@@ -40,9 +40,14 @@ def rule(user):
 
 def tls_arguments(certificates, port):
     return (
-        *("--tls-port", str(port), "--tls-ca-cert-file", str(certificates.ca)),
-        *("--tls-cert-file", str(certificates.server)),
-        *("--tls-key-file", str(certificates.server_key)),
+        "--tls-port",
+        str(port),
+        "--tls-ca-cert-file",
+        str(certificates.ca),
+        "--tls-cert-file",
+        str(certificates.server),
+        "--tls-key-file",
+        str(certificates.server_key),
     )
 
 
@@ -186,8 +191,15 @@ def test_rule_allows_every_cache(use, denied, backend, options):
 @pytest.mark.parametrize(
     "command",
     [
-        *("GET celery", "PUBLISH celery x", "FLUSHDB", "KEYS *", "SCRIPT FLUSH", "ACL USERS"),
-        *("CONFIG GET dir", "CLIENT LIST", "SWAPDB 0 1"),
+        "GET celery",
+        "PUBLISH celery x",
+        "FLUSHDB",
+        "KEYS *",
+        "SCRIPT FLUSH",
+        "ACL USERS",
+        "CONFIG GET dir",
+        "CLIENT LIST",
+        "SWAPDB 0 1",
     ],
 )
 def test_rule_denies_other_keys_and_administration(use, command):

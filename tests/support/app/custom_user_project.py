@@ -41,7 +41,9 @@ def configure(field):
         AUTH_USER_MODEL="people.Person",
         INSTALLED_APPS=[
             *(f"django.contrib.{name}" for name in CONTRIB),
-            *("people", "coordination", "dashboard"),
+            "people",
+            "coordination",
+            "dashboard",
         ],
         MIGRATION_MODULES={"admin": None, "auth": None, "contenttypes": None},
         MIDDLEWARE=[

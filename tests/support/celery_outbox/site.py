@@ -258,9 +258,19 @@ class CelerySite:
         hostname = f"{uuid4().hex[:8]}@site"
         worker = self.start(
             queues.partition(",")[0],
-            *("-m", "celery", "--app", APP, "worker", "--loglevel=INFO", f"--queues={queues}"),
-            *(f"--pool={pool}", f"--concurrency={slots}", f"--prefetch-multiplier={prefetch}"),
-            *(f"--hostname={hostname}", "--without-mingle", "--without-gossip"),
+            "-m",
+            "celery",
+            "--app",
+            APP,
+            "worker",
+            "--loglevel=INFO",
+            f"--queues={queues}",
+            f"--pool={pool}",
+            f"--concurrency={slots}",
+            f"--prefetch-multiplier={prefetch}",
+            f"--hostname={hostname}",
+            "--without-mingle",
+            "--without-gossip",
             *options,
             **settings,
         )

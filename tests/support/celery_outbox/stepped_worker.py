@@ -225,7 +225,12 @@ class SteppedWorker:
     def stalled_recorder(self):
         """Keep the recorder's thread busy, as a slow statement does."""
         has_begun, may_end = threading.Event(), threading.Event()
-        self.recorder.change_soon(lambda: (has_begun.set(), may_end.wait()))
+
+        def stand_still():
+            has_begun.set()
+            may_end.wait()
+
+        self.recorder.change_soon(stand_still)
         try:
             assert has_begun.wait(DEADLINE_S)
             yield

@@ -61,13 +61,19 @@ def running_mariadb() -> Iterator[MariaDB]:
         data, log = Path(folder, "data"), Path(folder, "log")
         data.mkdir()
         command = [
-            *(program, "--no-defaults", f"--datadir={data}", f"--socket={folder}/socket"),
+            program,
+            "--no-defaults",
+            f"--datadir={data}",
+            f"--socket={folder}/socket",
             f"--basedir={Path(program).resolve().parents[1]}",
-            *(f"--port={server.port}", "--bind-address=127.0.0.1"),
+            f"--port={server.port}",
+            "--bind-address=127.0.0.1",
             # Without accounts the server needs no system tables, which take seconds to install.
             "--skip-grant-tables",
-            *("--innodb-buffer-pool-size=32M", "--innodb-log-file-size=8M"),
-            *("--innodb-flush-log-at-trx-commit=0", "--character-set-server=utf8mb4"),
+            "--innodb-buffer-pool-size=32M",
+            "--innodb-log-file-size=8M",
+            "--innodb-flush-log-at-trx-commit=0",
+            "--character-set-server=utf8mb4",
             *(["--user=root"] if os.geteuid() == 0 else []),
         ]
         with log.open("wb") as output:

@@ -70,11 +70,18 @@ class OwnZooKeeper:
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(
                 [
-                    *(java, "-Xms32m", "-Xmx128m", "-Xss512k", "-XX:+UseSerialGC"),
-                    *("-XX:TieredStopAtLevel=1", "-Dzookeeper.jmx.log4j.disable=true"),
-                    *("-Dzookeeper.fastleader.maxNotificationInterval=1000",),
+                    java,
+                    "-Xms32m",
+                    "-Xmx128m",
+                    "-Xss512k",
+                    "-XX:+UseSerialGC",
+                    "-XX:TieredStopAtLevel=1",
+                    "-Dzookeeper.jmx.log4j.disable=true",
+                    "-Dzookeeper.fastleader.maxNotificationInterval=1000",
                     *self._java_options,
-                    *("-cp", classes, "org.apache.zookeeper.server.quorum.QuorumPeerMain"),
+                    "-cp",
+                    classes,
+                    "org.apache.zookeeper.server.quorum.QuorumPeerMain",
                     str(self.folder / "zoo.cfg"),
                 ],
                 cwd=self.folder,

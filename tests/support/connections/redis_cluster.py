@@ -128,9 +128,17 @@ class RedisCluster:
             folder.mkdir()
             buses.append(free_port())
             server = OwnRedis(
-                *(folder, "--cluster-enabled", "yes", "--cluster-port", str(buses[-1])),
-                *("--cluster-node-timeout", str(self._node_timeout_ms)),
-                *("--cluster-require-full-coverage", "no", "--repl-diskless-sync-delay", "0"),
+                folder,
+                "--cluster-enabled",
+                "yes",
+                "--cluster-port",
+                str(buses[-1]),
+                "--cluster-node-timeout",
+                str(self._node_timeout_ms),
+                "--cluster-require-full-coverage",
+                "no",
+                "--repl-diskless-sync-delay",
+                "0",
             )
             self._stack.callback(_end, server)
             self.servers.append(server)

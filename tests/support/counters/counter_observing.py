@@ -27,8 +27,12 @@ from tests.support.deadlines import GENEROUS_S
 from tests.support.observing.observer_steps import committer_of, fold, observer_of, whole_share
 
 RECORDS = (
-    *("concord_counter_record", "concord_counter_watch", "concord_verdict", "concord_loss"),
-    *("concord_violation", "concord_event WHERE object = 'counter'"),
+    "concord_counter_record",
+    "concord_counter_watch",
+    "concord_verdict",
+    "concord_loss",
+    "concord_violation",
+    "concord_event WHERE object = 'counter'",
 )
 CURSORS = ("concord_cursor",)
 

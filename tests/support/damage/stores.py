@@ -20,8 +20,15 @@ from tests.support.waiting import until
 STORE_TABLES = [
     f"concord_{name}"
     for name in (
-        *("lock", "lock_claim", "lock_answer", "counter", "counter_answer"),
-        *("queue", "queue_message", "queue_tally", "queue_answer"),
+        "lock",
+        "lock_claim",
+        "lock_answer",
+        "counter",
+        "counter_answer",
+        "queue",
+        "queue_message",
+        "queue_tally",
+        "queue_answer",
     )
 ]
 

@@ -8,15 +8,38 @@ from django.template import Context, VariableDoesNotExist
 
 OPTIONAL_VARIABLES = frozenset(
     {
-        *("after", "chips", "confirm", "error", "flag", "layout", "lookup", "newer", "nodes_error"),
-        *("older", "preferred", "ring", "rows", "text", "total", "with_owners"),
+        "after",
+        "chips",
+        "confirm",
+        "error",
+        "flag",
+        "layout",
+        "lookup",
+        "newer",
+        "nodes_error",
+        "older",
+        "preferred",
+        "ring",
+        "rows",
+        "text",
+        "total",
+        "with_owners",
     }
 )
 """Context variables that views pass only in some cases."""
 OPTIONAL_KEYS = frozenset(
     {
-        *("actor", "attempt", "error", "lapsed", "node", "op", "reason", "source", "to"),
-        *("max_attempts", "visibility_ms"),
+        "actor",
+        "attempt",
+        "error",
+        "lapsed",
+        "node",
+        "op",
+        "reason",
+        "source",
+        "to",
+        "max_attempts",
+        "visibility_ms",
     }
 )
 """Keys that the stored events and options of a queue have only in some cases."""

@@ -56,10 +56,22 @@ class Web:
 
     def start(self) -> None:
         arguments = self.arguments or [
-            *("-m", "uvicorn", "config.asgi:application", "--host", "127.0.0.1"),
-            *("--port", str(self.port), "--lifespan", "off", "--no-access-log"),
-            *("--log-level", "warning", "--ws-max-size", "65536"),
-            *("--timeout-graceful-shutdown", "1"),
+            "-m",
+            "uvicorn",
+            "config.asgi:application",
+            "--host",
+            "127.0.0.1",
+            "--port",
+            str(self.port),
+            "--lifespan",
+            "off",
+            "--no-access-log",
+            "--log-level",
+            "warning",
+            "--ws-max-size",
+            "65536",
+            "--timeout-graceful-shutdown",
+            "1",
         ]
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(

@@ -45,8 +45,13 @@ class ExampleServiceProcess:
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
                 [
-                    *(sys.executable, "-m", "examples.http_participant.service"),
-                    *("--port", str(self.port), "--database", str(self.database)),
+                    sys.executable,
+                    "-m",
+                    "examples.http_participant.service",
+                    "--port",
+                    str(self.port),
+                    "--database",
+                    str(self.database),
                 ],
                 cwd=ROOT,
                 stdin=subprocess.PIPE,

@@ -29,9 +29,14 @@ from tests.support.queues.consumption import one
 from tests.support.queues.stores import SQLITE
 
 READ_MODEL_TABLES = (
-    *("concord_queue_record", "concord_queue_bucket", "concord_message_record"),
-    *("concord_queue_watch", "concord_queue_watched"),
-    *("concord_cursor", "concord_verdict", "concord_violation"),
+    "concord_queue_record",
+    "concord_queue_bucket",
+    "concord_message_record",
+    "concord_queue_watch",
+    "concord_queue_watched",
+    "concord_cursor",
+    "concord_verdict",
+    "concord_violation",
 )
 Stores = dict[str, dict[str, object]]
 

@@ -26,9 +26,7 @@ from tests.support.runtime.steps import WAIT_S, failures_of, lock_stores, queue_
 from tests.support.setups.project import workout  # noqa: E402
 
 NAME = uuid4().hex
-STEPS = [
-    *(workout.locks, workout.counters, workout.queues, workout.membership, workout.transactions)
-]
+STEPS = [workout.locks, workout.counters, workout.queues, workout.membership, workout.transactions]
 app = Celery(broker=settings.COORDINATION["STORES"]["redis"]["LOCATION"])
 
 
@@ -100,8 +98,11 @@ def main():
     backend = backend_pid() if connections["default"].vendor == "postgresql" else None
     broker_pool = app.pool
     mutexes = [
-        *(lease_renewer._thread.mutex, members._mutex, breakers._process_breakers._lock),
-        *(group_commit._group_commit._lock, backpressure.worker_backlog._mutex),
+        lease_renewer._thread.mutex,
+        members._mutex,
+        breakers._process_breakers._lock,
+        group_commit._group_commit._lock,
+        backpressure.worker_backlog._mutex,
     ]
     if (pid := fork_while_a_thread_holds(mutexes)) == 0:
         Path("child.json").write_text(json.dumps(child(grants, members, backend, broker_pool)))

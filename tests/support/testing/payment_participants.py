@@ -114,8 +114,15 @@ class RefundsBlindly(Charge):
 
 
 for _class in (
-    *(Charge, ChargeAsPivot, Authorize),
-    *(Unmarked, UnmarkedPivot, NeedsResult, SkipsWithoutResult, Keyless, RefundsBlindly),
+    Charge,
+    ChargeAsPivot,
+    Authorize,
+    Unmarked,
+    UnmarkedPivot,
+    NeedsResult,
+    SkipsWithoutResult,
+    Keyless,
+    RefundsBlindly,
 ):
     globals()[contract_of(_class.name)] = participant_contract(
         _class.name,

@@ -66,7 +66,9 @@ def remembered() -> int:
     return sum(
         ledger.execute("default", f"SELECT count(*) FROM {table}")[0][0]
         for table in (
-            *("concord_transaction", "concord_branch", "concord_transaction_record"),
+            "concord_transaction",
+            "concord_branch",
+            "concord_transaction_record",
             "concord_event",
         )
     )

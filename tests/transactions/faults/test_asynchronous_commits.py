@@ -245,10 +245,25 @@ def message():
 
 
 COMMITS = [
-    *(begin, enlist, deciding_vote, saga_vote, batch_of_votes, decision, last_agent),
-    *(single_branch, tombstone, wait_for_standbys, precommit_row),
-    *(reserve, confirm, cancel, blocked_reserve),
-    *(register_value, fencing_token, counter_change, message),
+    begin,
+    enlist,
+    deciding_vote,
+    saga_vote,
+    batch_of_votes,
+    decision,
+    last_agent,
+    single_branch,
+    tombstone,
+    wait_for_standbys,
+    precommit_row,
+    reserve,
+    confirm,
+    cancel,
+    blocked_reserve,
+    register_value,
+    fencing_token,
+    counter_change,
+    message,
 ]
 
 

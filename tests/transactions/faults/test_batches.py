@@ -25,8 +25,14 @@ pytestmark = WITH_LEDGERS
 
 MANY = 5
 STEPS = (
-    *("branch.prepare.before", "branch.prepare.after", "branch.vote.before", "branch.vote.after"),
-    *("branch.finish.before", "branch.finish.after", "branch.ack.before", "branch.ack.after"),
+    "branch.prepare.before",
+    "branch.prepare.after",
+    "branch.vote.before",
+    "branch.vote.after",
+    "branch.finish.before",
+    "branch.finish.after",
+    "branch.ack.before",
+    "branch.ack.after",
 )
 
 

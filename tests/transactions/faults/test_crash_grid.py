@@ -78,8 +78,15 @@ AT_ONCE = 24
 """How many processes are paused for one server crash. Each connects to every database."""
 
 EVERYWHERE = {
-    *("tx.begin", "tx.decide", "tx.publish", "branch.prepare", "branch.vote", "branch.finish"),
-    *("branch.ack", "tx.register.after", "sweep.lease.after"),
+    "tx.begin",
+    "tx.decide",
+    "tx.publish",
+    "branch.prepare",
+    "branch.vote",
+    "branch.finish",
+    "branch.ack",
+    "tx.register.after",
+    "sweep.lease.after",
 }
 """The failpoints that every protocol passes. The others depend on a branch's form or mode."""
 

@@ -210,8 +210,13 @@ def test_database_frozen_after_a_failed_body_does_not_block_the_caller(
         insert_results,
     ],
     ids=[
-        *("outboxes", "removals", "sweeps", "continuations"),
-        *("maintained-results", "written-results", "inserted-results"),
+        "outboxes",
+        "removals",
+        "sweeps",
+        "continuations",
+        "maintained-results",
+        "written-results",
+        "inserted-results",
     ],
 )
 def test_background_loop_continues_after_its_database_froze(

@@ -27,8 +27,13 @@ __all__ = ["participants"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.timeout(900)]
 # A delayed reply occupies a process, and a compensation must find a free one meanwhile.
 PAYMENT_WORKER = (
-    *(*WORKER, "--queues", "bank.prepare,bank.finish,bank.decide"),
-    *("--concurrency", str(CALLERS - 4), "-n", "payments@%h"),
+    *WORKER,
+    "--queues",
+    "bank.prepare,bank.finish,bank.decide",
+    "--concurrency",
+    str(CALLERS - 4),
+    "-n",
+    "payments@%h",
 )
 
 

@@ -23,9 +23,15 @@ __all__ = ["_quorum_servers", "die_at", "elect", "redis_quorum", "servers_of_quo
 pytestmark = WITH_LEDGERS
 
 STEPS = (
-    *("branch.prepare.after", "branch.vote.before", "branch.vote.after"),
-    *("branch.precommit.before", "branch.precommit.after"),
-    *("tx.decide.before", "tx.decide.after", "branch.finish.before", "branch.finish.after"),
+    "branch.prepare.after",
+    "branch.vote.before",
+    "branch.vote.after",
+    "branch.precommit.before",
+    "branch.precommit.after",
+    "tx.decide.before",
+    "tx.decide.after",
+    "branch.finish.before",
+    "branch.finish.after",
 )
 ALONE = {
     "branch.vote.after": "aborted",

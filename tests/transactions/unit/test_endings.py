@@ -18,8 +18,11 @@ FAILED_VOTES = [
     "KeyError (message hidden, because encryption is on)",
     "Unknown participant 'pay'. Known: none.",
     "pay has been unavailable for 9 s (refused); a trial call is in progress",
-    *(tcc.DEADLINE_REASON, tcc.LATE_REASON, one_phase.DEADLINE_REASON),
-    *(ENDED_REASON, dead_callers.REASON),
+    tcc.DEADLINE_REASON,
+    tcc.LATE_REASON,
+    one_phase.DEADLINE_REASON,
+    ENDED_REASON,
+    dead_callers.REASON,
 ]
 
 

@@ -20,7 +20,10 @@ COUNTS: dict[Bounds, tuple[int, int, int, int]] = {
     Bounds(kinds=(XA, TCC), handlers=1, inline=True, then=True): (4_447, 76_968, 641_021, 68_315),
     Bounds(kinds=(XA, LAST), inline=True, gives_up=False): (2_331, 187_375, 1_871_436, 142_514),
     Bounds(kinds=(SAGA, SAGA, SAGA), after=((), (), (1, 2)), gives_up=False): (
-        *(2_774, 120_339, 1_080_978, 112_993),
+        2_774,
+        120_339,
+        1_080_978,
+        112_993,
     ),
 }
 

@@ -25,9 +25,23 @@ __all__ = ["own_redis"]
 
 SHARED = "coordination.workers.beat.SharedScheduler"
 WORKER = (
-    *("-m", "celery", "--quiet", "--app", "config", "worker", "--without-gossip"),
-    *("--without-mingle", "--without-heartbeat", "--concurrency", "1", "-n", "versions@here"),
-    *("--include", continuation_tasks.__name__, "--queues", "bank.call"),
+    "-m",
+    "celery",
+    "--quiet",
+    "--app",
+    "config",
+    "worker",
+    "--without-gossip",
+    "--without-mingle",
+    "--without-heartbeat",
+    "--concurrency",
+    "1",
+    "-n",
+    "versions@here",
+    "--include",
+    continuation_tasks.__name__,
+    "--queues",
+    "bank.call",
 )
 
 

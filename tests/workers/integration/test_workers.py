@@ -20,10 +20,27 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 WORKER = (
-    *("-m", "celery", "--quiet", "--app", "config", "worker", "--without-gossip"),
-    *("--without-mingle", "--without-heartbeat", "--loglevel", "ERROR", "--pool", "prefork"),
-    *("--include", "tests.support.locks.continuation_tasks", "--queues", "bank.call,celery"),
-    *("--concurrency", "1", "-n", "roster@here"),
+    "-m",
+    "celery",
+    "--quiet",
+    "--app",
+    "config",
+    "worker",
+    "--without-gossip",
+    "--without-mingle",
+    "--without-heartbeat",
+    "--loglevel",
+    "ERROR",
+    "--pool",
+    "prefork",
+    "--include",
+    "tests.support.locks.continuation_tasks",
+    "--queues",
+    "bank.call,celery",
+    "--concurrency",
+    "1",
+    "-n",
+    "roster@here",
 )
 
 

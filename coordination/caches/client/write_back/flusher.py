@@ -63,8 +63,14 @@ BATCH_S, BATCH_BYTES = 1.0, 16 * 1024 * 1024
 After a batch that exceeds either limit, the number of journal entries in a batch is halved.
 """
 ROW_ERRORS = (
-    *(ConflictError, ValidationError, ObjectDoesNotExist),
-    *(ValueError, TypeError, LookupError, ArithmeticError, AttributeError),
+    ConflictError,
+    ValidationError,
+    ObjectDoesNotExist,
+    ValueError,
+    TypeError,
+    LookupError,
+    ArithmeticError,
+    AttributeError,
 )
 """The errors, besides the database's own, that mean that one row cannot be written."""
 

@@ -66,8 +66,15 @@ class RedisFencedValueStore:
         check: tuple[str, str],
     ) -> FencedWriteResult:
         arguments = (
-            *(name, self._node, call.id, operation, value),
-            *("" if fence is None else str(fence), call.result_ttl_ms, TOMBSTONE_TTL_MS, *check),
+            name,
+            self._node,
+            call.id,
+            operation,
+            value,
+            "" if fence is None else str(fence),
+            call.result_ttl_ms,
+            TOMBSTONE_TTL_MS,
+            *check,
         )
         keys = _keys(name, call.id)
         status, current_token, *differing = retry_if_unknown(

@@ -114,15 +114,14 @@ class RedisLocks:
             "acquire",
             request.resource,
             request.id,
-            *(
-                request.id,
-                request.mode,
-                request.limit,
-                request.ttl_ms,
-                waiter_ttl_ms,
-                request.result_ttl_ms,
-            ),
-            *(self._notifier.channel, requester),
+            request.id,
+            request.mode,
+            request.limit,
+            request.ttl_ms,
+            waiter_ttl_ms,
+            request.result_ttl_ms,
+            self._notifier.channel,
+            requester,
             *_grace_arguments(request, presence),
             result_ttl_ms=request.result_ttl_ms,
             deadline_ms=deadline_ms,
@@ -147,7 +146,11 @@ class RedisLocks:
         deadline_ms: int | None = None,
     ) -> ReleaseResult:
         reply: bytes = self._run(
-            *("release", request.resource, request.id, request.id, request.result_ttl_ms),
+            "release",
+            request.resource,
+            request.id,
+            request.id,
+            request.result_ttl_ms,
             json.dumps(details) if details else "{}",
             result_ttl_ms=request.result_ttl_ms,
             deadline_ms=deadline_ms,
@@ -226,7 +229,11 @@ class RedisLocks:
 
         def force(deadline_ms: int) -> Any:
             return self._run(
-                *("force", resource, call, details, result_ttl_ms),
+                "force",
+                resource,
+                call,
+                details,
+                result_ttl_ms,
                 result_ttl_ms=result_ttl_ms,
                 deadline_ms=deadline_ms,
             )

@@ -250,7 +250,7 @@ class AcquireOperation:
                 fields = _event_fields(record)
                 del fields["lasts_ms"]
                 event = shared.event_log.event(
-                    *(log, "lock.waiting", request.resource, request.id), **fields
+                    log, "lock.waiting", request.resource, request.id, **fields
                 )
             claim = Create(
                 path=f"{self._path}/{prefix}", data=record.packed(), ephemeral=True, sequence=True

@@ -121,7 +121,7 @@ class LockEventLog:
         The fencing token is later derived from the zxid of that write.
         """
         return self.event(
-            *(log, "lock.granted", resource, id_), epoch=log.epoch, base=log.base, **fields
+            log, "lock.granted", resource, id_, epoch=log.epoch, base=log.base, **fields
         )
 
     def commit(

@@ -45,7 +45,9 @@ class LockPaths:
         ancestors = self.top.split("/")[1:]
         self.persistent = (
             *("/" + "/".join(ancestors[:depth]) for depth in range(1, len(ancestors) + 1)),
-            *(self.clock, self.events, self.results),
+            self.clock,
+            self.events,
+            self.results,
             *(f"{self.top}/{kind}" for kind in ResourceKind),
         )
         """The persistent nodes that must exist before any operation, parents first."""

@@ -259,7 +259,10 @@ def force_release(
                 ),
                 *(
                     shared.event_log.event(
-                        *(log, "lock.forced", resource, each.record.id),
+                        log,
+                        "lock.forced",
+                        resource,
+                        each.record.id,
                         token=each.token,
                         owner=each.record.owner,
                         **details,

@@ -146,7 +146,7 @@ class _RenewalSteps:
         return (
             SetData(self._claim.path, record.packed(), self._claim.stat.version),
             self._shared.event_log.event(
-                *(log, "lock.renewed", self._resource, record.id), token=record.token, **ends
+                log, "lock.renewed", self._resource, record.id, token=record.token, **ends
             ),
         )
 
@@ -183,7 +183,10 @@ def request_revoke(
                 ),
                 *(
                     shared.event_log.event(
-                        *(log, "lock.revoke_asked", resource, each.record.id),
+                        log,
+                        "lock.revoke_asked",
+                        resource,
+                        each.record.id,
                         token=each.token,
                         owner=each.record.owner,
                         at_latest=at_ms * 1000,

@@ -209,7 +209,10 @@ def hand_over(
                 *(SetData(each.path, handed(each), each.stat.version) for each in claims),
                 *(
                     shared.event_log.event(
-                        *(log, "lock.handed", resource, each.record.id),
+                        log,
+                        "lock.handed",
+                        resource,
+                        each.record.id,
                         mode=each.record.mode,
                         limit=each.record.limit,
                         owner=each.record.owner,

@@ -513,7 +513,9 @@ class RabbitMQQueues(UnsupportedOperations, DeclaringStore):
             elif start.disposition is Disposition.EARLY:
                 copy = delayed_copy_id(start.attempts, start.reserved_by)
                 self._redelivery.publish_delayed(
-                    *(queue, inbox, each),
+                    queue,
+                    inbox,
+                    each,
                     copy=copy,
                     delay_ms=start.left_ms,
                     deadline_ms=_left_ms(due),

@@ -95,12 +95,11 @@ class RedisQueueHolds:
     ) -> str:
         keys = keys_of(queue.name)
         all_keys = (
-            *(
-                *keys[:RESULT_KEY_INDEX],
-                keys[RESULT_KEY_INDEX] + branch,
-                *keys[RESULT_KEY_INDEX + 1 :],
-            ),
-            *(*_hold_keys(queue.name, branch), *extra_keys),
+            *keys[:RESULT_KEY_INDEX],
+            keys[RESULT_KEY_INDEX] + branch,
+            *keys[RESULT_KEY_INDEX + 1 :],
+            *_hold_keys(queue.name, branch),
+            *extra_keys,
         )
         argv = (queue.name, self._node, branch, *args)
         reply: bytes = retry_if_unknown(

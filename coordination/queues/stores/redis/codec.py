@@ -74,8 +74,13 @@ def encode_full(message: OutgoingMessage) -> tuple[Any, ...]:
     `publish.lua`.
     """
     return (
-        *(message.id, message.priority, message.delay_ms * 1000, message.due_us),
-        *(message.expires_ms * 1000, message.group, "1" if message.dedup else ""),
+        message.id,
+        message.priority,
+        message.delay_ms * 1000,
+        message.due_us,
+        message.expires_ms * 1000,
+        message.group,
+        "1" if message.dedup else "",
         f"{message.headers}\n{message.body}",
     )
 

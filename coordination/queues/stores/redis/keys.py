@@ -7,8 +7,16 @@ from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 
 SHARDS = 16
 _QUEUE_KEY_KINDS = (
-    *("config", "messages", "ready", "delayed", "inflight", "taken", "grouped", "busy"),
-    *("expiring", "waiters"),
+    "config",
+    "messages",
+    "ready",
+    "delayed",
+    "inflight",
+    "taken",
+    "grouped",
+    "busy",
+    "expiring",
+    "waiters",
 )
 
 RESULT_KEY_INDEX = len(_QUEUE_KEY_KINDS)

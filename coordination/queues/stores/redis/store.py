@@ -53,6 +53,7 @@ from coordination.queues.stores.redis.keys import (
 )
 from coordination.queues.stores.redis.scripts import LUA, SCRIPT_NAMES
 from coordination.runtime.retry import retry_if_unknown
+from coordination.runtime.slots import Slot
 from coordination.runtime.wakeup import Wakeup
 
 _LEASE_EXPIRED = result_codes.encode_error(result_codes.LEASE_EXPIRED_ERROR)
@@ -72,11 +73,8 @@ class RedisQueues(DeclaringStore):
         self.deadline_ms = store.deadline_ms
         self._store = store
         self._node = node
-        self._notifiers: dict[None, RedisNotifier] = {}
-        """This process's pub/sub notifier, once it has been created.
-
-        It is stored in a dict with a single key, so that `setdefault` can set it atomically.
-        """
+        self._notifier_slot: Slot[RedisNotifier] = Slot()
+        """This process's pub/sub notifier, once it has been created."""
         self._scripts = {name: store.script(LUA.source(name)) for name in SCRIPT_NAMES}
 
     def publish(
@@ -122,11 +120,14 @@ class RedisQueues(DeclaringStore):
 
         def call() -> Any:
             return self._run(
-                *("reserve", queue, op, result_ttl_ms, count, queue.visibility_ms * 1000),
-                *(
-                    expiry_limit(queue),
-                    f"{self._notifier(queue).channel} {op}",
-                ),
+                "reserve",
+                queue,
+                op,
+                result_ttl_ms,
+                count,
+                queue.visibility_ms * 1000,
+                expiry_limit(queue),
+                f"{self._notifier(queue).channel} {op}",
                 waiter_ttl_ms * 1000,
                 deadline_ms=deadline_ms,
             )
@@ -279,7 +280,10 @@ class RedisQueues(DeclaringStore):
             max_length,
         )
         reply = self._run(
-            *("move", source, op, *args),
+            "move",
+            source,
+            op,
+            *args,
             extra_keys=keys_of(to.name),
             deadline_ms=deadline_ms,
             target=to,
@@ -316,16 +320,14 @@ class RedisQueues(DeclaringStore):
         max_length = "" if to is None or to.max_length is None else to.max_length
         where = ("", "") if to is None else (to.name, max_length)
         reply = self._run(
-            *(
-                "pick_message",
-                queue,
-                op,
-                RESULT_TTL_MS,
-                message,
-                dead_letters_of or "",
-                json.dumps(metadata),
-                *where,
-            ),
+            "pick_message",
+            queue,
+            op,
+            RESULT_TTL_MS,
+            message,
+            dead_letters_of or "",
+            json.dumps(metadata),
+            *where,
             extra_keys=() if to is None else keys_of(to.name),
             deadline_ms=deadline_ms,
             target=to,
@@ -370,9 +372,9 @@ class RedisQueues(DeclaringStore):
         returns, and that count covers only the local node. One listener per process is enough,
         because most processes wait for only one queue.
         """
-        if (notifier := self._notifiers.get(None)) is None:
+        if (notifier := self._notifier_slot.get()) is None:
             created = RedisNotifier(self._store, slot_key=keys_of(queue.name)[0])
-            notifier = self._notifiers.setdefault(None, created)
+            notifier = self._notifier_slot.offer(created)
         return notifier
 
     def _run(
@@ -454,7 +456,12 @@ class RedisQueues(DeclaringStore):
         """Dead-letter the messages whose lease expired on their last attempt."""
         assert queue.dead_letter is not None
         message_ids = self._run(
-            *("dead_letter", queue, op, queue.max_attempts, queue.dead_letter, _LEASE_EXPIRED),
+            "dead_letter",
+            queue,
+            op,
+            queue.max_attempts,
+            queue.dead_letter,
+            _LEASE_EXPIRED,
             extra_keys=keys_of(queue.dead_letter),
         )
         log_dead_letters(queue.name, map(bytes.decode, message_ids))

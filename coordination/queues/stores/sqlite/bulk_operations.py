@@ -54,7 +54,10 @@ def run_step(  # noqa: PLR0913
     else:
         rows = tx.rows(
             f"queue_id = ? AND stage < ? AND {ARRIVAL_SEQ} <= ? ORDER BY stage, sort, seq LIMIT ?",
-            *(tx.id, MessageStage.IN_FLIGHT, last, limit),
+            tx.id,
+            MessageStage.IN_FLIGHT,
+            last,
+            limit,
         )
     _remove(tx, to, rows, metadata=metadata, redriven=dead_letters_of is not None)
     next_cursor = last if len(rows) == limit else ""
@@ -93,7 +96,10 @@ def pick(
         return saved
     rows = tx.rows(
         f"{IS_WAITING} AND message = ? AND (? OR source = ?) LIMIT 1",
-        *(tx.id, message, dead_letters_of is None, dead_letters_of or ""),
+        tx.id,
+        message,
+        dead_letters_of is None,
+        dead_letters_of or "",
     )
     if rows and to is not None and max_length is not None and to.length() >= max_length:
         return "full"

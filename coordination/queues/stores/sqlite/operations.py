@@ -243,7 +243,9 @@ def reserve(
         held = [
             tx.rows(
                 "queue_id = ? AND seq + 0 = ? AND taken_by > '' AND taken_by = ?",
-                *(tx.id, int(seq), tx.op),
+                tx.id,
+                int(seq),
+                tx.op,
             )
             for seq in saved.split()
         ]

@@ -22,8 +22,23 @@ CLEANUP_BATCH_SIZE = 1_000
 CLEANUP_ROUNDS_MAX = 20
 """The maximum number of batches of expired messages that one call deletes to make room."""
 COLUMNS = (
-    *("queue_id", "stage", "sort", "seq", "message", "body", "headers", "priority", "grp"),
-    *("published_us", "due_us", "expires_us", "attempts", "taken_by", "suspect", "source", "error"),
+    "queue_id",
+    "stage",
+    "sort",
+    "seq",
+    "message",
+    "body",
+    "headers",
+    "priority",
+    "grp",
+    "published_us",
+    "due_us",
+    "expires_us",
+    "attempts",
+    "taken_by",
+    "suspect",
+    "source",
+    "error",
 )
 INSERT = (
     f"INSERT INTO concord_queue_message ({', '.join(COLUMNS)}) "  # noqa: S608
@@ -267,7 +282,10 @@ class QueueTransaction:
         """
         lapsed = self.rows(
             "queue_id = ? AND stage = ? AND sort <= ? ORDER BY sort LIMIT ?",
-            *(self.id, MessageStage.IN_FLIGHT, self.now_us, CLEANUP_BATCH_SIZE),
+            self.id,
+            MessageStage.IN_FLIGHT,
+            self.now_us,
+            CLEANUP_BATCH_SIZE,
         )
         exhausted = [each for each in lapsed if 0 < max_attempts <= each["attempts"]]
         retried = [each for each in lapsed if not 0 < max_attempts <= each["attempts"]]
@@ -288,7 +306,10 @@ class QueueTransaction:
         """Put due messages behind the ready ones, which they could otherwise starve."""
         due = self.rows(
             "queue_id = ? AND stage = ? AND sort <= ? ORDER BY sort, seq LIMIT ?",
-            *(self.id, MessageStage.DELAYED, self.now_us, CLEANUP_BATCH_SIZE),
+            self.id,
+            MessageStage.DELAYED,
+            self.now_us,
+            CLEANUP_BATCH_SIZE,
         )
         if not due:
             return
@@ -305,7 +326,9 @@ class QueueTransaction:
         """Return up to `limit` expired messages."""
         return self.rows(
             "queue_id + 0 = ? AND expires_us > 0 AND taken_by = '' AND expires_us <= ? LIMIT ?",
-            *(self.id, self.now_us, limit),
+            self.id,
+            self.now_us,
+            limit,
         )
 
     def expire(self) -> int:

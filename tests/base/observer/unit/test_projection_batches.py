@@ -98,7 +98,12 @@ def test_any_split_of_counter_events_gives_the_same_record_and_findings(
 ) -> None:
     history = [
         StoreEvent(
-            *("counter.added", "counter", "s c", number, BEGIN_US + number * every_s * SECOND, "n"),
+            "counter.added",
+            "counter",
+            "s c",
+            number,
+            BEGIN_US + number * every_s * SECOND,
+            "n",
             data={"id": f"op{number}", "before": number - 1, "after": number, "v": number},
         )
         for number in range(1, length + 1)
@@ -155,7 +160,11 @@ def test_busy_batch_saves_every_grant_that_is_not_routine() -> None:
     rows = saved(locks.LockProjection().batch(records), history.events[1:])[locks.SAVE_GRANTS]
 
     assert [row["request"] for row in rows] == [
-        *("earlier", "expired", "forced", "renewed", "open"),
+        "earlier",
+        "expired",
+        "forced",
+        "renewed",
+        "open",
         *["routine"] * ROUTINE_ROWS_MAX,
     ]
 

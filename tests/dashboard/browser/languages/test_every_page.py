@@ -23,10 +23,34 @@ from tests.support.dashboard.users import make_user
 pytestmark = [*MARKS, pytest.mark.slow, pytest.mark.timeout(400)]
 
 PAGES = {
-    *("overview", "workers", "history", "incidents", "incident", "interventions", "verdict"),
-    *("transactions", "transaction", "locks", "lock", "waits", "counters", "counter"),
-    *("queues", "queue", "message", "caches", "cache", "rings", "ring", "lab", "find"),
-    *("task-results", "task-summary", "schedule", "celery-tasks", "celery-summary"),
+    "overview",
+    "workers",
+    "history",
+    "incidents",
+    "incident",
+    "interventions",
+    "verdict",
+    "transactions",
+    "transaction",
+    "locks",
+    "lock",
+    "waits",
+    "counters",
+    "counter",
+    "queues",
+    "queue",
+    "message",
+    "caches",
+    "cache",
+    "rings",
+    "ring",
+    "lab",
+    "find",
+    "task-results",
+    "task-summary",
+    "schedule",
+    "celery-tasks",
+    "celery-summary",
 }
 LINKS = "(all) => all.map((link) => link.getAttribute('href'))"
 

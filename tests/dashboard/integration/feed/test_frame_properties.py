@@ -25,14 +25,16 @@ LISTS = st.sampled_from(["transactions", "locks", "counters", "queues"])
 OBJECTS = st.tuples(
     st.sampled_from(
         [
-            *("transaction:", "cache:", "counter:redis ", "queue:redis ", "queue:none "),
-            *(
-                "lock:redis lock ",
-                "lock:redis door ",
-                "history:",
-                "history:1h ",
-                "history:1h queue ",
-            ),
+            "transaction:",
+            "cache:",
+            "counter:redis ",
+            "queue:redis ",
+            "queue:none ",
+            "lock:redis lock ",
+            "lock:redis door ",
+            "history:",
+            "history:1h ",
+            "history:1h queue ",
         ]
     ),
     texts("a", "default", "redis", "locks", "1h", "-", " ", "%", "\\", "9" * 20, max_size=4),

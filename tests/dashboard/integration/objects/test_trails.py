@@ -113,8 +113,13 @@ def test_the_command_records_every_task_however_many_there_are(viewer, monkeypat
     rows = store_messages("held", 5)
 
     call_command(
-        *("concord", "celery-tasks", "--discard", "--queue=mail", "--state=held"),
-        *("--no-input", f"--reason={REASON}"),
+        "concord",
+        "celery-tasks",
+        "--discard",
+        "--queue=mail",
+        "--state=held",
+        "--no-input",
+        f"--reason={REASON}",
     )
 
     for row in rows:

@@ -72,9 +72,14 @@ def task_pages(database, name):
 def test_no_page_or_export_shows_the_secret_unless_redaction_is_off(root, settings, database, name):
     scene = send_secret()
     carriers = [
-        *(*scene.pages.values(), *scene.admin_pages.values(), *task_pages(database, name)),
-        *(f"/transactions/{scene.gid}/events.json", queue_url("redis", scene.name)),
-        *("/transactions/", "/transactions/?format=csv", "/transactions/?format=json"),
+        *scene.pages.values(),
+        *scene.admin_pages.values(),
+        *task_pages(database, name),
+        f"/transactions/{scene.gid}/events.json",
+        queue_url("redis", scene.name),
+        "/transactions/",
+        "/transactions/?format=csv",
+        "/transactions/?format=json",
         *(f"/feed.json?topic={topic}" for topic in topics_of(scene)[1:]),
     ]
     letter = MessageRecord.objects.get(key=f"redis {scene.name}")

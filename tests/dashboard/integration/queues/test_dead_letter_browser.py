@@ -90,7 +90,8 @@ def test_dead_letters_are_paged_grouped_and_searched(client, q):
     second = client.get(first["older"]).context
     assert listed(first) + listed(second) == [*reversed(common), rare]
     assert [(each["pattern"], each["count"]) for each in first["groups"]] == [
-        *(("Timeout: order #", 4), ("Refused: password=[redacted]", 1))
+        ("Timeout: order #", 4),
+        ("Refused: password=[redacted]", 1),
     ]
     assert listed(client.get(first["groups"][1]["url"]).context) == [rare]
     for text in ("refused", "-timeout since:1h", "body:a-77", rare):

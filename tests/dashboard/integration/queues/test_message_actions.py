@@ -70,7 +70,8 @@ def test_selected_dead_letters_have_a_result_and_leave_the_table():
     page = client.post(url(q, "apply"), form, follow=True)
     assert "Purged 1 dead letter. 1 message was no longer waiting" in page.text
     assert [(each["id"], each["badge"][2]) for each in page.context["outcomes"]] == [
-        *((purged, "ok"), (gone, "wait"))
+        (purged, "ok"),
+        (gone, "wait"),
     ]
     reloaded = client.get(queue_url("redis", q.name)).context
     assert reloaded["outcomes"] == []
@@ -125,8 +126,13 @@ def test_invalid_requests_change_nothing():
     client = signed_in(queue_operator())
     _, form = dialog(client, q, verb="purge", scope="dead_letters")
     for change in (
-        *({"ids": " "}, {"confirm": "3"}, {"reason": ""}, {"op": "../"}, {"ids": "a\0"}),
-        *({"shown": "0", "confirm": "0"}, {"verb": "redrive", "scope": "messages"}),
+        {"ids": " "},
+        {"confirm": "3"},
+        {"reason": ""},
+        {"op": "../"},
+        {"ids": "a\0"},
+        {"shown": "0", "confirm": "0"},
+        {"verb": "redrive", "scope": "messages"},
         {"verb": "move", "to": ""},
     ):
         assert ERROR_BANNER in client.post(url(q, "apply"), form | change, follow=True).text, change

@@ -100,8 +100,17 @@ def versioned_calls() -> dict[str, Callable[[], object]]:
 
 
 FENCED = (
-    *("save", "save of two tables", "insert", "delete", "create", "update or create", "update"),
-    *("bulk_update", "bulk_create", "delete rows", "get or create"),
+    "save",
+    "save of two tables",
+    "insert",
+    "delete",
+    "create",
+    "update or create",
+    "update",
+    "bulk_update",
+    "bulk_create",
+    "delete rows",
+    "get or create",
 )
 VERSIONED = ("save", "insert", "delete", "update", "bulk_update", "bulk_create")
 

@@ -36,10 +36,25 @@ __all__ = ["own_redis"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 
 WORKER = (
-    *("-m", "celery", "--quiet", "--app", "config", "worker", "--without-gossip"),
-    *("--without-mingle", "--without-heartbeat", "--loglevel", "ERROR", "--pool", "prefork"),
-    *("--include", "tests.support.locks.continuation_tasks", "--queues", "bank.call,celery"),
-    *("--concurrency", "1"),
+    "-m",
+    "celery",
+    "--quiet",
+    "--app",
+    "config",
+    "worker",
+    "--without-gossip",
+    "--without-mingle",
+    "--without-heartbeat",
+    "--loglevel",
+    "ERROR",
+    "--pool",
+    "prefork",
+    "--include",
+    "tests.support.locks.continuation_tasks",
+    "--queues",
+    "bank.call,celery",
+    "--concurrency",
+    "1",
 )
 
 
@@ -144,8 +159,10 @@ def test_a_message_delivered_twice_runs_once(stack: Stack, name: str) -> None:
     run_locked(name, "after")
 
     assert [line[:2] for line in until_told(4)] == [
-        *(["begin", "once"], ["end", "once"]),
-        *(["begin", "after"], ["end", "after"]),
+        ["begin", "once"],
+        ["end", "once"],
+        ["begin", "after"],
+        ["end", "after"],
     ]
 
 

@@ -40,8 +40,22 @@ __all__ = ["own", "own_redis"]
 pytestmark = pytest.mark.django_db(transaction=True)
 
 HOLDER = {
-    *("id", "mode", "limit", "state", "owner", "context", "node", "metadata", "token", "since"),
-    *("until", "renewed_at", "renewals", "waited_ms", "revoked_at", "revoke_reason"),
+    "id",
+    "mode",
+    "limit",
+    "state",
+    "owner",
+    "context",
+    "node",
+    "metadata",
+    "token",
+    "since",
+    "until",
+    "renewed_at",
+    "renewals",
+    "waited_ms",
+    "revoked_at",
+    "revoke_reason",
 }
 
 

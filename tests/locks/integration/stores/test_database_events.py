@@ -48,8 +48,17 @@ def test_every_change_leaves_an_event_and_none_is_missing(store: LockStore) -> N
     assert [kind for _, kind, _ in found] == [
         f"lock.{kind}"
         for kind in (
-            *("granted", "waiting", "renewed", "revoke_asked", "released", "handed", "granted"),
-            *("forced", "release_refused", "granted", "released"),
+            "granted",
+            "waiting",
+            "renewed",
+            "revoke_asked",
+            "released",
+            "handed",
+            "granted",
+            "forced",
+            "release_refused",
+            "granted",
+            "released",
         )
     ]
     assert found[0][2]["token"] == grant.token

@@ -52,8 +52,15 @@ def test_every_change_leaves_an_event_and_none_is_missing(own: OwnRedis) -> None
     assert [(event.what, event.resource.name) for _, event in found] == [
         (f"lock.{kind}", "a")
         for kind in (
-            *("granted", "waiting", "renewed", "released", "handed", "granted", "forced"),
-            *("granted", "released"),
+            "granted",
+            "waiting",
+            "renewed",
+            "released",
+            "handed",
+            "granted",
+            "forced",
+            "granted",
+            "released",
         )
     ]
     tokens = [event.token for _, event in found if event.what == "lock.granted"]

@@ -39,8 +39,16 @@ def test_every_change_leaves_an_event_and_none_is_missing(own: ZooKeeperLocks) -
     assert [each.kind for each in found] == [
         f"lock.{kind}"
         for kind in (
-            *("granted", "waiting", "renewed", "revoke_asked", "released", "granted", "forced"),
-            *("granted", "released", "release_refused"),
+            "granted",
+            "waiting",
+            "renewed",
+            "revoke_asked",
+            "released",
+            "granted",
+            "forced",
+            "granted",
+            "released",
+            "release_refused",
         )
     ]
     assert {each.resource for each in found} == {Resource(ResourceKind.LOCK, "a")}

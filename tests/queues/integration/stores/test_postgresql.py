@@ -342,7 +342,9 @@ def test_every_change_records_an_event_in_causal_order() -> None:
     q.purge(actor="ann")
     mine = events("a")
     assert [what for what, _ in mine[:3]] == [
-        *("queue.declared", "message.published", "message.taken"),
+        "queue.declared",
+        "message.published",
+        "message.taken",
     ]
     assert mine[2][1]["ids"] == ids
     assert mine[2][1]["attempts"] == [1, 1, 1, 1]

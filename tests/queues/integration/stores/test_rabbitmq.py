@@ -52,7 +52,12 @@ def io_thread_blocked(q: Queue) -> Iterator[Callable[[int], None]]:
     store = registry.rabbitmq_store("rabbitmq")
     stands, goes_on = threading.Event(), threading.Event()
     q.publish("x")
-    store.call_soon(lambda: (stands.set(), goes_on.wait(20)))
+
+    def stand_still():
+        stands.set()
+        goes_on.wait(20)
+
+    store.call_soon(stand_still)
     assert stands.wait(20)
     try:
         yield lambda count: until(lambda: len(store._submitted) == count)
@@ -303,8 +308,12 @@ def test_full_queue_rejects_and_full_dead_letter_queue_loses_nothing(
     letters = queue(f"{q.name}.dlq", using="rabbitmq")
     letters.publish("fills it")
     node.control(
-        *("set_policy", "--apply-to", "queues", "full"),
-        *(f"^{QUEUE}{q.name}", '{"max-length": 1}'),
+        "set_policy",
+        "--apply-to",
+        "queues",
+        "full",
+        f"^{QUEUE}{q.name}",
+        '{"max-length": 1}',
     )
     try:
         for each in (q, letters):

@@ -183,7 +183,10 @@ def test_every_change_records_an_event(q: Queue) -> None:
         cursor.execute("SELECT kind FROM concord_queue_event WHERE name = 'a' ORDER BY id")
         kinds = [kind for (kind,) in cursor.fetchall()]
     assert kinds == [
-        *("queue.declared", "message.published", "message.taken", "message.acked"),
+        "queue.declared",
+        "message.published",
+        "message.taken",
+        "message.acked",
     ]
 
 

@@ -138,10 +138,21 @@ ROUTES = {
     "reveal": "view_payload",
 }
 POSTS_WITHOUT_EFFECT = {
-    *("login", "logout", "language", "verdicts", "queue-export"),
+    "login",
+    "logout",
+    "language",
+    "verdicts",
+    "queue-export",
     # A POST to a list exports the selected rows.
-    *("locks", "counters", "queues", "caches", "transactions", "incidents"),
-    *("interventions", "task-results", "celery-tasks"),
+    "locks",
+    "counters",
+    "queues",
+    "caches",
+    "transactions",
+    "incidents",
+    "interventions",
+    "task-results",
+    "celery-tasks",
 }
 ADMIN_ACTIONS = {
     "lockrecord request_revoke": "revoke_lock",

@@ -15,8 +15,14 @@ PACKAGE = "tests.support.celery_outbox.comparison"
 #: The caller's own waits end sooner, and say what is missing.
 WORKLOAD_S = 480
 _WORKER = (
-    *("-m", "celery", "--app", f"{PACKAGE}.tasks", "worker", "--loglevel=INFO"),
-    *("--without-mingle", "--without-gossip"),
+    "-m",
+    "celery",
+    "--app",
+    f"{PACKAGE}.tasks",
+    "worker",
+    "--loglevel=INFO",
+    "--without-mingle",
+    "--without-gossip",
 )
 # A task that its own transaction waits for has no row.
 _ROWS = "SELECT state FROM concord_celery_message WHERE task <> 'awaited'"
@@ -48,9 +54,12 @@ class Run(CelerySite):
             self.start("concord", "-m", "django", "concord", command, **settings)
         self._worker = self.start(
             "worker",
-            *(*_WORKER, "--hostname=worker@compared", f"--pool={site.pool}"),
+            *_WORKER,
+            "--hostname=worker@compared",
+            f"--pool={site.pool}",
             *([f"--queues={','.join(queues)}"] if site.has_workload else []),
-            *(f"--concurrency={1 if site.pool == 'solo' else 3}", "--prefetch-multiplier=2"),
+            f"--concurrency={1 if site.pool == 'solo' else 3}",
+            "--prefetch-multiplier=2",
             *site.worker_options,
             **settings | database | site.worker_settings,
         )

@@ -8,7 +8,17 @@ from playwright.sync_api import Page, expect
 
 OpenTab = Callable[..., AbstractContextManager[Page]]
 UNSAFE_NAMES = (
-    *("order:7", "a/b/c", "a//b", "../x", ".", "100%", "q?x#y", "ö:ß", "a&b=c", "it's", "x/"),
+    "order:7",
+    "a/b/c",
+    "a//b",
+    "../x",
+    ".",
+    "100%",
+    "q?x#y",
+    "ö:ß",
+    "a&b=c",
+    "it's",
+    "x/",
     "my file [1] 2",
 )
 MARKS = [

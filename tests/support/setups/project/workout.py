@@ -102,7 +102,12 @@ def publishing_with_a_commit(name, store):
         raise Rollback
     with transaction.atomic():
         queue.publish("committed")
-    queue.run(lambda message: (handled.append(message.body), stop.set()), stop=stop)
+
+    def handle(message):
+        handled.append(message.body)
+        stop.set()
+
+    queue.run(handle, stop=stop)
     assert handled == ["committed"]
     assert queue.reserve() == []
 
@@ -256,12 +261,24 @@ def transactions_with_await(name, store):
 
 
 ON_EACH_STORE = [
-    *(locks, semaphores_elections_and_barriers, counters, queues, publishing_with_a_commit),
-    *(optimistic_values, fenced_models, with_await, transactions),
+    locks,
+    semaphores_elections_and_barriers,
+    counters,
+    queues,
+    publishing_with_a_commit,
+    optimistic_values,
+    fenced_models,
+    with_await,
+    transactions,
 ]
 ONCE = [
-    *(versioned_models, caching, caching_with_the_database, membership, django_tasks),
-    *(blocks, transactions_with_await),
+    versioned_models,
+    caching,
+    caching_with_the_database,
+    membership,
+    django_tasks,
+    blocks,
+    transactions_with_await,
 ]
 CONSUMERS = [atomic_consumers, consumers_in_processes]
 """Steps for each store that do not belong in a web server."""

@@ -34,8 +34,13 @@ OPTIONAL = {
 }
 #: Without ATOMIC_DATABASES, these steps act on the one database that they name.
 NEED_SETTING = {
-    *("swallow", "swallowed_duplicate", "swallowed_raw", "manual_savepoint"),
-    *("set_rollback", "get_rollback", "clear_rollback"),
+    "swallow",
+    "swallowed_duplicate",
+    "swallowed_raw",
+    "manual_savepoint",
+    "set_rollback",
+    "get_rollback",
+    "clear_rollback",
 }
 #: These steps can go on after a failed statement, which SQLite allows and PostgreSQL does not.
 NEED_ONE_ENGINE = {"raw_duplicate", "swallowed_raw", "clear_rollback"}

@@ -30,7 +30,9 @@ from tests.support.transactions import receipt_participants  # noqa: E402
 
 PAUSE_S = 0.1
 OUTAGE = (
-    *(CoordinationError, StatementError, OSError),
+    CoordinationError,
+    StatementError,
+    OSError,
     *app.connection().recoverable_connection_errors,
 )
 LEGS = (
@@ -79,7 +81,10 @@ def main() -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
     turns = (
-        *(by_task, cancelled, lambda key: silent(key, 100), lambda key: silent(key, 8_000)),
+        by_task,
+        cancelled,
+        lambda key: silent(key, 100),
+        lambda key: silent(key, 8_000),
         *(
             partial(begin, kind, receipt_participants.branches(kind))
             for kind in receipt_participants.KINDS

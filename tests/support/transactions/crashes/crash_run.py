@@ -33,14 +33,23 @@ ACCOUNTS = 400
 WORKER_STEPS = tuple(
     f"{step}.{side}"
     for step in (
-        *("tx.begin", "tx.publish", "tx.decide"),
-        *("branch.prepare", "branch.commit", "branch.vote", "branch.finish", "branch.ack"),
+        "tx.begin",
+        "tx.publish",
+        "tx.decide",
+        "branch.prepare",
+        "branch.commit",
+        "branch.vote",
+        "branch.finish",
+        "branch.ack",
     )
     for side in ("before", "after")
 )
 SWEEPER_STEPS = (
-    *("sweep.lease.after", "tx.publish.before", "tx.publish.after"),
-    *("tx.decide.before", "tx.decide.after"),
+    "sweep.lease.after",
+    "tx.publish.before",
+    "tx.publish.after",
+    "tx.decide.before",
+    "tx.decide.after",
 )
 VICTIMS = ("worker child", "worker main", "sweeper", "postmaster")
 

@@ -61,7 +61,12 @@ def test_cancellation_during_a_body_aborts_before_it_propagates(
     begun: Callable[[str], DistributedTransaction], name: str
 ) -> None:
     inside, go = threading.Event(), threading.Event()
-    hooks["stop"] = lambda: (inside.set(), go.wait(20))
+
+    def stand_still():
+        inside.set()
+        go.wait(20)
+
+    hooks["stop"] = stand_still
     tx = begun(f"test.stopped.{name}")
 
     cancel_twice(tx, inside.is_set, go.set)

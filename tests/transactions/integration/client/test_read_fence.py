@@ -41,7 +41,13 @@ def test_fence_waits_until_decided_transactions_are_applied(
     die_at("branch.finish.before", move)
     waits = threading.Event()
     asked = fence._unapplied
-    monkeypatch.setattr(fence, "_unapplied", lambda *args: (asked(*args), waits.set())[0])
+
+    def ask_and_report(*args):
+        unapplied = asked(*args)
+        waits.set()
+        return unapplied
+
+    monkeypatch.setattr(fence, "_unapplied", ask_and_report)
 
     def read() -> tuple[int, int]:
         read_fence("bank_a", "bank_b", wait=30)

@@ -15,10 +15,24 @@ from coordination.transactions.simulator.run import run
 from tests.support.verification.schedule_counts import schedules
 
 STEPS = {
-    *("tx.begin", "tx.decide", "tx.snapshot", "tx.outcome", "tx.continued", "sweep.lease"),
-    *("branch.claim", "branch.enter", "branch.prepare", "branch.commit", "branch.vote"),
-    *("branch.inspect", "branch.tombstone", "branch.finish", "branch.ack", "branch.delayed"),
-    *("then.start", "after.start"),
+    "tx.begin",
+    "tx.decide",
+    "tx.snapshot",
+    "tx.outcome",
+    "tx.continued",
+    "sweep.lease",
+    "branch.claim",
+    "branch.enter",
+    "branch.prepare",
+    "branch.commit",
+    "branch.vote",
+    "branch.inspect",
+    "branch.tombstone",
+    "branch.finish",
+    "branch.ack",
+    "branch.delayed",
+    "then.start",
+    "after.start",
 }
 """Every statement at which a process can crash, except the orphan sweep's, which are rare."""
 

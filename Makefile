@@ -30,11 +30,11 @@ NEW_VENV := $(if $(and $(realpath $(BIN)/python$(PYTHON_VERSION)),$(wildcard $(B
 unexport PYTHONDONTWRITEBYTECODE
 
 # Tests stop and freeze their servers, so they must not use those that the shell names.
-ifneq ($(filter test% quick check matrix% soak,$(MAKECMDGOALS)),)
+ifneq ($(filter test% check matrix% soak,$(MAKECMDGOALS)),)
 unexport DATABASE_URL BANK_A_URL BANK_B_URL REDIS_URL RABBITMQ_URL ZOOKEEPER_HOSTS
 endif
 
-.PHONY: help setup up test test-all test-rest test-ci-rest matrix quick check docs references translations bench soak services services-stop static-checks servers test-servers new-venv
+.PHONY: help setup up test test-all test-ci-rest matrix check docs references translations bench soak services services-stop static-checks servers test-servers new-venv
 
 help: ## Show these lines
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -48,19 +48,14 @@ test: test-servers ## Run the static checks and the core tests on real servers, 
 	@$(MAKE) --no-print-directory static-checks
 	$(BIN)/pytest --tier core -n auto --shares -m "not alone"
 
-quick: test
-
 test-all: test-servers ## Run the static checks and all tests, or only some tests (TESTS=tests/locks)
 ifndef TESTS
 	@$(MAKE) --no-print-directory static-checks
 endif
 	$(call BOTH_RUNS,$(TESTS))
 
-test-rest: test-servers ## Run the tests that make test-all adds to make test
-	$(call BOTH_RUNS,--tier rest $(TESTS))
-
-# With all of test-rest, CI would come close to its 90 minutes on two 2 GHz cores.
-test-ci-rest: test-servers ## Run test-rest without the matrix's tests, and of the dashboard only a browser test of each live page
+# With all of test-all, CI would exceed its 90 minutes on two 2 GHz cores.
+test-ci-rest: test-servers ## Run the tests that test and matrix leave out, but of the dashboard only one for each live page
 	$(call BOTH_RUNS,--tier ci-rest)
 
 # The usual tests take one core on each end. Chosen tests take the whole machine.

@@ -11,7 +11,7 @@
 DROP TABLE concord_event_row, concord_event_batch;
 ALTER TABLE concord_event RENAME TO concord_event_row;
 
--- Consecutive events of one object type. observing/storage/batch_format.py describes the columns.
+-- Consecutive events of one object type. base/observer/storage/batch_format.py describes the columns.
 -- The ranges of feed positions of one type's batches never overlap.
 CREATE TABLE concord_event_batch (
     first_seq bigint NOT NULL,
@@ -281,7 +281,7 @@ CREATE TRIGGER concord_audit_truncate BEFORE TRUNCATE ON concord_audit_entry
 -- The name of an entry for many selected rows can be too long for a B-tree.
 CREATE INDEX concord_audit_name ON concord_audit_entry USING hash (name);
 -- An object's page finds its entries by their name, and by the ids that they mention. The
--- expressions must be those of admin_base/audit_trail.py.
+-- expressions must be those of base/admin/audit_trail.py.
 CREATE INDEX concord_audit_trail ON concord_audit_entry (left(name, 200), coalesce(at, at), number);
 CREATE INDEX concord_audit_mentions ON concord_audit_entry USING gin ((
     jsonb_path_query_array(before, '$.ids[*][*]')

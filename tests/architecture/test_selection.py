@@ -196,10 +196,10 @@ def test_nearer_marker_wins_between_core_and_slow(tmp_path):
     assert core == ["test_plain", "test_marked[2]", "test_both", "test_slow_case[1]"]
 
 
-def test_each_test_is_in_exactly_one_tier(packages):
+def test_each_test_is_in_one_of_the_tiers_of_ci(packages):
     packages.write("tests/locks/contract/test_more.py", MARKED + TIERS)
 
-    both = packages.collect("--tier", "core") + packages.collect("--tier", "rest")
+    both = packages.collect("--tier", "core") + packages.collect("--tier", "ci-rest")
 
     assert sorted(both) == sorted(packages.collect())
 

@@ -15,10 +15,7 @@ from tests.support.adoption.matrix import RELEASED_PYTHON
 from tests.support.environment import lacks
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import one
-from tests.support.queues.rabbitmq_store import configured, node, q
 from tests.support.waiting import until
-
-__all__ = ["configured", "node", "q"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 

@@ -11,7 +11,6 @@ from django.db import connection, transaction
 from coordination import LockLost, OutcomeUnknown, counter, fenced_value, lock, queue
 from coordination.locks.stores.backends import lock_store
 from coordination.queues.outbox import relay
-from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S
 from tests.support.interruptions import protocols, ways
@@ -19,8 +18,6 @@ from tests.support.interruptions.network import Network
 from tests.support.queues import outbox
 from tests.support.slow_replies import delay_replies
 from tests.support.waiting import until
-
-__all__ = ["own_redis"]
 
 pytestmark = [pytest.mark.core, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 

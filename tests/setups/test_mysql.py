@@ -2,10 +2,6 @@
 
 import pytest
 
-from tests.support.connections.mariadb import mariadb
-
-__all__ = ["mariadb"]
-
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 

@@ -10,10 +10,7 @@ from redis import Redis
 from coordination.connections.zookeeper.namespace_cleanup import delete_trees
 from coordination.connections.zookeeper.requests import GetChildren, GetData
 from coordination.connections.zookeeper.store import ZooKeeperStore
-from tests.support.queues.rabbitmq_store import node
 from tests.support.setups.launching import ROOT, migrated_database
-
-__all__ = ["node"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

@@ -8,10 +8,7 @@ import pytest
 from coordination.connections.redis.store import RedisStore
 from coordination.connections.zookeeper.requests import GetChildren
 from coordination.connections.zookeeper.store import ZooKeeperStore
-from tests.support.queues.rabbitmq_store import node
 from tests.support.setups.launching import ROOT
-
-__all__ = ["node"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

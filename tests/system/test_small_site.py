@@ -11,12 +11,9 @@ import pytest
 
 from config.servers.ports import free_port, listens
 from tests.support.connections.pgbouncer import pgbouncer
-from tests.support.connections.unconfigured_postgresql import unconfigured
 from tests.support.setups.launching import TASKS_APPS
 from tests.support.supervisor.projects import UserProject, in_background
 from tests.support.waiting import pass_time, until
-
-__all__ = ["unconfigured"]
 
 # The site has the default deadlines, and its two dozen processes need both cores.
 pytestmark = pytest.mark.alone

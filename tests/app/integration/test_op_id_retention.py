@@ -6,11 +6,8 @@ import pytest
 from django.db import connections, transaction
 
 from coordination import counter, fenced_value, queue
-from tests.support.connections.own_redis import as_only_store, own_redis
+from tests.support.connections.own_redis import as_only_store
 from tests.support.databases import ALIASES
-from tests.support.queues.stores import postgresql_queues, sqlite_queues
-
-__all__ = ["own_redis", "postgresql_queues", "sqlite_queues"]
 
 pytestmark = [pytest.mark.core, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 

@@ -15,12 +15,10 @@ from coordination.health.doctor import commit_facts
 from coordination.health.doctor import database as database_probe
 from coordination.health.server_checks import configured_checks
 from coordination.transactions.block import declarations
-from tests.support.connections.unconfigured_postgresql import unconfigured
 from tests.support.databases import replaced_database
 from tests.support.scratch_databases import scratch_database
 from tests.support.supervisor.projects import UserProject
 
-__all__ = ["unconfigured"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 SQLITE = "django.db.backends.sqlite3"

@@ -17,10 +17,8 @@ from coordination.caches.stores.redis.store import PAGE
 from coordination.connections.redis.single_server_client import RedisServer
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from tests.support.caches.backends import Make
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.waiting import until
-
-__all__ = ["own_redis"]
 
 
 class Unpicklable:

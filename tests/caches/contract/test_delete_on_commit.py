@@ -18,12 +18,9 @@ from coordination.caches.client import pending_deletions
 from coordination.caches.stores.tables import CacheRemoval
 from coordination.exceptions import InvalidArgument
 from tests.support.caches.backends import Make, entry
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.deadlines import GENEROUS_S, short_deadline
-from tests.support.transactions.crashes.outages import die_at
 from tests.support.waiting import until
-
-__all__ = ["die_at", "own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

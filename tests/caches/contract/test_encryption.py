@@ -11,10 +11,8 @@ from coordination.caches.backends.coherent import CoherentCache
 from coordination.security import redis_scan
 from coordination.security.encryption import key_id_of
 from tests.support.caches.backends import ON_BOTH_SERVERS, Make, entry, is_copied
-from tests.support.caches.encryption_keys import MARKER, UseKeys, scan_all, use_keys
+from tests.support.caches.encryption_keys import MARKER, UseKeys, scan_all
 from tests.support.waiting import until
-
-__all__ = ["use_keys"]
 
 
 def redis_key(cache: CoherentCache, key: str) -> bytes:

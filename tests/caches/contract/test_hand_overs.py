@@ -17,10 +17,8 @@ from coordination.exceptions import StoreUnavailable
 from coordination.runtime import deadlines, hand_overs
 from tests.support.caches.backends import ON_BOTH_SERVERS, is_copied
 from tests.support.caches.missed_changes import FOREVER, copy_and_stop_listening
-from tests.support.connections.own_redis import own_redis
 from tests.support.waiting import until
 
-__all__ = ["own_redis"]
 pytestmark = pytest.mark.guarantee(name="current-reads")
 
 READS = {

@@ -8,11 +8,8 @@ import pytest
 from coordination.caches.client.notification_listener import POLL_S, ChangeListener
 from coordination.caches.core.types import NEVER
 from tests.support.caches.backends import ON_BOTH_SERVERS, Make, is_copied
-from tests.support.connections.own_redis import tls_url
 from tests.support.deadlines import within
 from tests.support.waiting import until
-
-__all__ = ["tls_url"]
 
 pytestmark = ON_BOTH_SERVERS
 

@@ -6,10 +6,8 @@ from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.core.types import NEVER
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from tests.support.caches.backends import Make, is_copied
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.waiting import BEFORE_EXPIRY_S, until
-
-__all__ = ["own_redis"]
 
 
 def copied(cache: CoherentCache) -> None:

@@ -3,9 +3,6 @@
 import pytest
 
 from coordination.exceptions import CoordinationError, OutcomeUnknown
-from tests.support.connections.own_redis import own_redis
-
-__all__ = ["own_redis"]
 
 
 @pytest.fixture

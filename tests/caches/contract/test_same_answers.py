@@ -15,10 +15,6 @@ from django_redis.cache import RedisCache
 from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
-from tests.support.connections.own_redis import own_redis
-
-__all__ = ["own_redis"]
-
 KEYS = ["a", "b", "", 7, "é*"]
 VERSIONS = [None, 0, 2]
 EXAMPLES = 20

@@ -25,12 +25,10 @@ from tests.support.caches.write_back_agents import (
     write_work,
 )
 from tests.support.connections.own_redis import OwnRedis
-from tests.support.shop.fixtures import Open, installed, location, open_cache, row, shop
+from tests.support.shop.fixtures import Open, row
 from tests.support.shop.models import Product
-from tests.support.transactions.crashes.outages import coordinator_closed, die_at
+from tests.support.transactions.crashes.outages import coordinator_closed
 from tests.support.waiting import pass_time, until
-
-__all__ = ["die_at", "installed", "location", "open_cache", "shop"]
 
 SECONDS = float(os.environ.get("SOAK_MINUTES", "0")) * 60 or 4
 STEPS = ["cache-flush.read", "cache-flush.commit.before", "cache-flush.commit.after"]

@@ -12,11 +12,9 @@ from coordination import NotSupportedByStore
 from coordination.caches.balance import dead_letters
 from coordination.caches.client.write_back.flusher import Flusher
 from coordination.caches.stores.database.bulk_upsert import BulkUpsert
-from tests.support.shop.fixtures import installed, location, open_cache, row, shop
+from tests.support.shop.fixtures import row
 from tests.support.shop.models import Maker, Product
 from tests.support.shop.sources import DeletingSink, Products, Sink, Stocks
-
-__all__ = ["installed", "location", "open_cache", "shop"]
 
 KEY = "product:1"
 

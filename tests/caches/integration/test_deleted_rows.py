@@ -5,11 +5,9 @@ from django.db import OperationalError, connections
 
 from coordination.caches.balance import balance, dead_letters
 from coordination.caches.client.write_back.flusher import Flusher
-from tests.support.shop.fixtures import installed, location, open_cache, row, shop
+from tests.support.shop.fixtures import row
 from tests.support.shop.models import Maker, Product
 from tests.support.shop.sources import Stocks
-
-__all__ = ["installed", "location", "open_cache", "shop"]
 
 KEY = "stock:1"
 

@@ -19,12 +19,9 @@ from coordination.caches import WriteNotifyCache
 from coordination.caches.stores.redis.store import RedisValueStore
 from coordination.exceptions import NotSupportedByStore, OutcomeUnknown, StoreUnavailable
 from tests.support.caches.backends import entry, location
-from tests.support.connections.own_redis import own_redis
-from tests.support.connections.redis_cluster import redis_cluster
 from tests.support.connections.redis_sentinel import location as sentinels
-from tests.support.connections.redis_sentinel import replica
 
-__all__ = ["own_redis", "redis_cluster", "replica", "sentinels"]
+__all__ = ["sentinels"]
 
 CLIENT = {"CLIENT_CLASS": "django_redis.client.DefaultClient"}
 

@@ -13,13 +13,11 @@ from coordination.caches.stores.redis.store import shard_of
 from coordination.security import failures
 from dashboard.format.links import cache_url
 from tests.support.caches.backends import entry
-from tests.support.caches.encryption_keys import MARKER, UseKeys, scan_all, use_keys
+from tests.support.caches.encryption_keys import MARKER, UseKeys, scan_all
 from tests.support.dashboard.caches import cache_operator, record
 from tests.support.dashboard.users import signed_in
-from tests.support.shop.fixtures import Open, installed, location, open_cache, row, shop
+from tests.support.shop.fixtures import Open, row
 from tests.support.shop.models import Maker, Product
-
-__all__ = ["installed", "location", "open_cache", "shop", "use_keys"]
 
 
 def locations(settings, cache) -> list:

@@ -14,13 +14,11 @@ from pytest_django import Settings
 
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.checks import check_journals, check_sources
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.management.concord_command import ROOT
-from tests.support.shop.fixtures import installed, location, row, shop
+from tests.support.shop.fixtures import row
 from tests.support.shop.models import Product
 from tests.support.waiting import until
-
-__all__ = ["installed", "location", "own_redis", "shop"]
 
 BACKEND = "coordination.caches.WriteBackCache"
 PROGRAM = """

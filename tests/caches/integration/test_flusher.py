@@ -14,12 +14,10 @@ from coordination.caches.stores.redis.store import SHARDS
 from coordination.management.subcommands import flush
 from coordination.runtime.shutdown import background_thread
 from tests.support.logged_errors import logged_errors
-from tests.support.shop.fixtures import Open, installed, location, open_cache, row, shop
+from tests.support.shop.fixtures import Open, row
 from tests.support.shop.models import Maker, Product
 from tests.support.shop.sources import Sink
 from tests.support.waiting import until
-
-__all__ = ["installed", "location", "open_cache", "shop"]
 
 
 def test_rejected_row_is_dead_lettered_and_the_rest_is_written(

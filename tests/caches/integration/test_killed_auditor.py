@@ -3,11 +3,9 @@
 import pytest
 
 from coordination.caches.observe.records import CacheRecord
-from tests.support.caches.audit import audit, rates, read_copies, reported_total
-from tests.support.transactions.crashes.outages import die_at
+from tests.support.caches.audit import audit, read_copies, reported_total
 from tests.support.waiting import until
 
-__all__ = ["die_at", "rates"]
 pytestmark = pytest.mark.django_db(transaction=True)
 
 

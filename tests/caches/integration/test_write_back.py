@@ -20,14 +20,12 @@ from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
 )
-from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.shop.fixtures import Open, installed, location, open_cache, row, shop
+from tests.support.connections.own_redis import OwnRedis
+from tests.support.shop.fixtures import Open, row
 from tests.support.shop.models import Offer, Product
 from tests.support.shop.sources import Offers
 from tests.support.transactions.branch_modes import LITE, sqlite
 from tests.support.waiting import until
-
-__all__ = ["installed", "location", "open_cache", "own_redis", "shop"]
 
 
 def evict(cache: WriteBackCache) -> int:

@@ -15,13 +15,10 @@ from coordination.celery_outbox.tables import CeleryMessage
 from tests.support.celery_outbox.in_process import effects, sweep
 from tests.support.celery_outbox.sender import TASK, WAYS, Sender
 from tests.support.contexts.catalog import CONTEXTS
-from tests.support.contexts.fixtures import context_servers, contexts
-from tests.support.contexts.isolation import default_level
 from tests.support.contexts.rollbacks import SAVEPOINTS
 from tests.support.databases import ALIASES
 from tests.support.waiting import BEFORE_EXPIRY_S, until
 
-__all__ = ["context_servers", "contexts", "default_level"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 FACTORS = {

@@ -12,23 +12,18 @@ from coordination.celery_outbox.sending import publishing, sent_marks
 from coordination.celery_outbox.sweeper import job, saved_rows
 from coordination.connections.celery import addresses as celery_addresses
 from coordination.connections.celery.broker import Broker
-from tests.support.celery_outbox.in_process import LocalApp, as_in_production, shop
+from tests.support.celery_outbox.in_process import LocalApp
 from tests.support.celery_outbox.stopped_clocks import (
     DAY_US,
     LEASE_US,
     SECOND_US,
     StoppedOutbox,
-    clocks,
-    fragile_outbox,
     named,
     numbered,
-    outbox,
     row,
     rows,
 )
-from tests.support.connections.own_redis import own_redis
 
-__all__ = ["as_in_production", "clocks", "fragile_outbox", "outbox", "own_redis", "shop"]
 pytestmark = pytest.mark.django_db(transaction=True)
 
 BATCH_BYTES = 10_000

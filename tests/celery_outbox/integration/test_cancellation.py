@@ -20,7 +20,7 @@ from coordination.celery_outbox.sending import discards
 from coordination.celery_outbox.signals import task_cancelled
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.security.audit.actions import Action
-from tests.support.celery_outbox.in_process import as_in_production, effects, shop, states, write
+from tests.support.celery_outbox.in_process import effects, states, write
 from tests.support.contexts.rollbacks import SAVEPOINTS, PlannedRollback
 from tests.support.databases import replaced_database
 from tests.support.transactions.ledger import amount, execute, move
@@ -29,7 +29,6 @@ with warnings.catch_warnings(action="ignore"):  # its docstrings have invalid es
     from celery_once import QueueOnce
     from celery_once.backends import redis as once_redis
 
-__all__ = ["as_in_production", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
 
 BREAK_FOREIGN_KEY = "INSERT INTO auth_user_groups (user_id, group_id) VALUES (-1, -1)"

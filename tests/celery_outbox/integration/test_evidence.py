@@ -15,23 +15,17 @@ from coordination.celery_outbox.sweeper import due_times, job, repository, surro
 from coordination.celery_outbox.tables import CeleryBroker, CeleryPurge
 from coordination.connections.celery import addresses as celery_addresses
 from coordination.connections.celery import consumers as celery_consumers
-from tests.support.celery_outbox.in_process import as_in_production, shop
-from tests.support.celery_outbox.stepped_worker import RENEW_S, worker
+from tests.support.celery_outbox.stepped_worker import RENEW_S
 from tests.support.celery_outbox.stopped_clocks import (
     LEASE_US,
     SECOND_US,
-    clocks,
-    fragile_outbox,
     named,
     numbered,
-    outbox,
     row,
     rows,
 )
-from tests.support.connections.own_redis import own_redis
 from tests.support.waiting import until
 
-__all__ = ["as_in_production", "clocks", "fragile_outbox", "outbox", "own_redis", "shop", "worker"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 MINUTE_US = 60 * SECOND_US

@@ -8,21 +8,15 @@ from coordination.celery_outbox.operator.arguments import masked_line
 from coordination.celery_outbox.operator.failures import error_line_of
 from coordination.celery_outbox.operator.samples import ended_since
 from coordination.celery_outbox.sweeper import job, surroundings
-from tests.support.celery_outbox.in_process import as_in_production, shop
-from tests.support.celery_outbox.stepped_worker import worker
 from tests.support.celery_outbox.stopped_clocks import (
     DAY_US,
     SECOND_US,
-    clocks,
     named,
-    outbox,
     row,
     rows,
 )
-from tests.support.connections.own_redis import own_redis
 from tests.support.security.key_rotation import KEYS
 
-__all__ = ["as_in_production", "clocks", "outbox", "own_redis", "shop", "worker"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 

@@ -5,12 +5,9 @@ from django.db import transaction
 from kombu import serialization
 
 from coordination.celery_outbox import stored_failures
-from tests.support.celery_outbox.in_process import as_in_production, shop
-from tests.support.celery_outbox.stepped_worker import worker
-from tests.support.celery_outbox.stopped_clocks import clocks, outbox, row
+from tests.support.celery_outbox.stopped_clocks import row
 from tests.support.databases import ALIASES
 
-__all__ = ["as_in_production", "clocks", "outbox", "shop", "worker"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.core]
 
 CASES = {

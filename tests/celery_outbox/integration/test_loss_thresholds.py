@@ -10,23 +10,17 @@ from coordination.celery_outbox.core import vanishing
 from coordination.celery_outbox.sweeper import job, repository, surroundings, vanished_messages
 from coordination.celery_outbox.sweeper.repository import DueMessages
 from coordination.celery_outbox.tables import CeleryBroker
-from tests.support.celery_outbox.in_process import shop
 from tests.support.celery_outbox.stopped_clocks import (
     INSTANT_S,
     LEASE_US,
     SECOND_US,
-    clocks,
-    fragile_outbox,
     named,
     numbered,
-    outbox,
     row,
     rows,
 )
-from tests.support.connections.own_redis import own_redis
 from tests.support.transactions import broker
 
-__all__ = ["clocks", "fragile_outbox", "outbox", "own_redis", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 BATCH = 3

@@ -9,9 +9,7 @@ from kombu import compression
 from kombu.exceptions import EncodeError
 
 from coordination.celery_outbox.tables import CeleryMessage
-from tests.support.celery_outbox.in_process import as_in_production, shop
 
-__all__ = ["as_in_production", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("as_in_production")]
 
 BYTES_MAX = 20_000

@@ -8,10 +8,8 @@ from coordination.celery_outbox.operator import unstarted_rows
 from coordination.celery_outbox.operator.health_queries import OutboxSymptoms
 from coordination.celery_outbox.operator.waiting_tasks import read_backlogs
 from coordination.celery_outbox.sweeper import due_times
-from tests.support.celery_outbox.in_process import as_in_production, shop
-from tests.support.celery_outbox.stopped_clocks import SECOND_US, clocks, numbered, outbox, rows
+from tests.support.celery_outbox.stopped_clocks import SECOND_US, numbered, rows
 
-__all__ = ["as_in_production", "clocks", "outbox", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 MINUTE_US = 60 * SECOND_US

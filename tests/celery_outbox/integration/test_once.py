@@ -32,9 +32,7 @@ from coordination.exceptions import InvalidArgument
 from coordination.queues.inbox import transaction as inbox_transaction
 from coordination.queues.inbox.tables import InboxRecord
 from tests.support.celery_outbox.in_process import (
-    as_in_production,
     effects,
-    shop,
     states,
     sweep,
     write,
@@ -46,7 +44,6 @@ from tests.support.threads import disconnected
 from tests.support.transactions.ledger import amount, execute, move
 from tests.support.waiting import DEADLINE_S
 
-__all__ = ["as_in_production", "shop"]
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases="__all__"),
     pytest.mark.usefixtures("as_in_production"),

@@ -15,11 +15,10 @@ from coordination.connections import database_waits
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db import deadlines
 from coordination.exceptions import StoreUnavailable
-from tests.support.celery_outbox.in_process import as_in_production, effects, shop, write
+from tests.support.celery_outbox.in_process import effects, write
 from tests.support.connections.database_outage import database_outage
 from tests.support.transactions.ledger import execute
 
-__all__ = ["as_in_production", "shop"]
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases="__all__"),
     pytest.mark.usefixtures("as_in_production"),

@@ -16,9 +16,8 @@ from coordination.celery_outbox.once import retention
 from coordination.management.subcommands import sweep
 from coordination.queues.inbox import repository
 from coordination.queues.inbox.tables import InboxRecord
-from tests.support.celery_outbox.in_process import as_in_production, effects, shop, write
+from tests.support.celery_outbox.in_process import effects, write
 
-__all__ = ["as_in_production", "shop"]
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases="__all__"),
     pytest.mark.usefixtures("as_in_production"),

@@ -11,18 +11,15 @@ from coordination.connections import database_waits
 from coordination.exceptions import HandlerCrashed
 from coordination.queues.inbox import repository
 from coordination.queues.inbox.repository import Claim
-from tests.support.celery_outbox.in_process import effects, shop, write
+from tests.support.celery_outbox.in_process import effects, write
 from tests.support.celery_outbox.stopped_clocks import (
     INSTANT_S,
     LEASE_US,
-    clocks,
     named,
-    outbox,
     rows,
 )
 from tests.support.transactions.ledger import execute
 
-__all__ = ["clocks", "outbox", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 CRASHES_MAX = 5

@@ -7,11 +7,8 @@ import sys
 
 import pytest
 
-from tests.support.connections.mariadb import DRIVER, mariadb
-from tests.support.connections.own_redis import own_redis
+from tests.support.connections.mariadb import DRIVER
 from tests.support.security.key_rotation import KEYS
-
-__all__ = ["mariadb", "own_redis"]
 
 
 @pytest.mark.slow

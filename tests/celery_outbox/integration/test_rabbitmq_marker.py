@@ -12,10 +12,8 @@ from kombu import Connection
 from coordination.celery_outbox.sweeper import broker_records
 from coordination.connections.celery import mailboxes as celery_mailboxes
 from coordination.connections.celery import markers as celery_markers
-from tests.support.queues.rabbitmq_store import node
 from tests.support.waiting import pass_time, until
 
-__all__ = ["node"]
 pytestmark = pytest.mark.django_db(transaction=True)
 
 

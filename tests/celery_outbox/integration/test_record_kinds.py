@@ -11,10 +11,8 @@ from coordination.celery_outbox import queue_workers
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.tables import CeleryWorker
 from coordination.celery_outbox.worker import broker_reports
-from tests.support.celery_outbox.in_process import shop
-from tests.support.celery_outbox.stopped_clocks import LEASE_US, clocks
+from tests.support.celery_outbox.stopped_clocks import LEASE_US
 
-__all__ = ["clocks", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 NAME = "celery@host:41:01234567"

@@ -18,21 +18,14 @@ from coordination.celery_outbox.sending.new_rows import NewMessages
 from coordination.connections.celery.broker import Broker
 from coordination.connections.celery.messages import EncodedMessage
 from coordination.exceptions import StoreUnavailable
-from tests.support.celery_outbox.in_process import as_in_production, shop
-from tests.support.celery_outbox.rabbit_outbox import rabbit
 from tests.support.celery_outbox.stopped_clocks import (
     LEASE_US,
-    clocks,
-    fragile_outbox,
     named,
     numbered,
-    outbox,
     row,
     rows,
 )
-from tests.support.connections.own_redis import own_redis
 
-__all__ = ["as_in_production", "clocks", "fragile_outbox", "outbox", "own_redis", "rabbit", "shop"]
 pytestmark = pytest.mark.django_db(transaction=True)
 
 TWENTY_YEARS_S = 20 * 365 * 24 * 3600

@@ -12,22 +12,18 @@ from coordination.celery_outbox.sending.new_rows import NewMessages
 from coordination.connections.celery import broker as celery_broker
 from coordination.exceptions import StoreUnavailable
 from coordination.failpoints import FailpointRaised
-from tests.support.celery_outbox.in_process import LocalApp, as_in_production, shop
+from tests.support.celery_outbox.in_process import LocalApp
 from tests.support.celery_outbox.reply_losses import ReplyLosses
 from tests.support.celery_outbox.stopped_clocks import (
     LEASE_US,
     StoppedOutbox,
-    clocks,
-    fragile_outbox,
     named,
     row,
     rows,
 )
-from tests.support.connections.own_redis import own_redis
 from tests.support.connections.postgresql_proxy import PostgresProxy
 from tests.support.deadlines import SHORT_S
 
-__all__ = ["as_in_production", "clocks", "fragile_outbox", "own_redis", "shop"]
 pytestmark = pytest.mark.django_db(transaction=True)
 
 RISKY = ["two queues", "another service", "own strategy", "worker without claims"]

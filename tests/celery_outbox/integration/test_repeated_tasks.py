@@ -23,14 +23,10 @@ from coordination.health.causes import Cause
 from coordination.health.records import Incident
 from coordination.health.tracker import IncidentTracker
 from coordination.runtime import clock
-from tests.support.celery_outbox.in_process import as_in_production, shop
-from tests.support.celery_outbox.stepped_worker import worker
 from tests.support.celery_outbox.stopped_clocks import (
     DAY_US,
     SECOND_US,
-    clocks,
     named,
-    outbox,
     row,
     rows,
 )
@@ -40,7 +36,6 @@ from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
 from tests.support.security.key_rotation import KEYS
 
-__all__ = ["as_in_production", "clocks", "outbox", "shop", "worker"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.core]
 
 SECRET = "plum" + secrets.token_hex(6)

@@ -17,19 +17,15 @@ from coordination.workers.heartbeats.types import (
     ProcessReports,
     ProcessStatus,
 )
-from tests.support.celery_outbox.in_process import shop
 from tests.support.celery_outbox.stopped_clocks import (
     DAY_US,
     LEASE_US,
     SECOND_US,
-    clocks,
     named,
     numbered,
-    outbox,
     rows,
 )
 
-__all__ = ["clocks", "outbox", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 BATCH = 3

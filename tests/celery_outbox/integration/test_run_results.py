@@ -10,12 +10,9 @@ from django.db import connection
 from coordination import lock, locked
 from coordination.celery_outbox.operator.failures import shown_traceback
 from coordination.exceptions import LockTimeout
-from tests.support.celery_outbox.in_process import as_in_production, shop
-from tests.support.celery_outbox.stepped_worker import worker
-from tests.support.celery_outbox.stopped_clocks import clocks, outbox, rows
+from tests.support.celery_outbox.stopped_clocks import rows
 from tests.support.celery_rows import states, store_messages
 
-__all__ = ["as_in_production", "clocks", "outbox", "shop", "worker"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 

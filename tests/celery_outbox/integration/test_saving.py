@@ -11,11 +11,10 @@ from coordination.base.portable_sql import PortableSql
 from coordination.celery_outbox.sending import row_buffer
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.celery import addresses as celery_addresses
-from tests.support.celery_outbox.in_process import as_in_production, shop, states, sweep, write
+from tests.support.celery_outbox.in_process import states, sweep, write
 from tests.support.contexts.rollbacks import SAVEPOINTS, PlannedRollback
 from tests.support.transactions.ledger import execute
 
-__all__ = ["as_in_production", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
 
 

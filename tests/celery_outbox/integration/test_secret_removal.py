@@ -15,14 +15,11 @@ from coordination.celery_outbox.core.states import RESENDS_MAX
 from coordination.celery_outbox.operator.arguments import masked_line
 from coordination.celery_outbox.operator.failures import error_line_of, read_traceback
 from coordination.celery_outbox.stored_failures import StoredFailure
-from tests.support.celery_outbox.in_process import as_in_production, shop
-from tests.support.celery_outbox.stepped_worker import worker
-from tests.support.celery_outbox.stopped_clocks import clocks, named, outbox, row, rows
+from tests.support.celery_outbox.stopped_clocks import named, row, rows
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
 from tests.support.security.key_rotation import KEYS
 
-__all__ = ["as_in_production", "clocks", "outbox", "shop", "worker"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.core]
 
 SECRET = "plum" + secrets.token_hex(6)

@@ -17,9 +17,7 @@ from coordination.celery_outbox.core.row_header import HEADER
 from coordination.celery_outbox.tables import CeleryMessage
 from tests.support.celery_outbox.in_process import (
     LocalApp,
-    as_in_production,
     effects,
-    shop,
     states,
     sweep,
     write,
@@ -31,7 +29,6 @@ from tests.support.transactions import broker
 from tests.support.transactions.ledger import execute, move
 from tests.support.waiting import DEADLINE_S, until
 
-__all__ = ["as_in_production", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
 
 CALLS = {

@@ -12,20 +12,15 @@ from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.celery import broker as celery_broker
 from tests.support.celery_outbox.in_process import (
     LocalApp,
-    as_in_production,
-    shop,
     states,
     sweep,
 )
 from tests.support.connections.database_outage import database_outage
-from tests.support.connections.own_redis import own_redis
-from tests.support.connections.pgbouncer import pool
 from tests.support.connections.postgresql_proxy import PostgresProxy
 from tests.support.deadlines import SHORT_S
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
 
-__all__ = ["as_in_production", "own_redis", "pool", "shop"]
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases="__all__"),
     pytest.mark.usefixtures("as_in_production"),

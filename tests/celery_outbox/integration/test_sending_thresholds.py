@@ -12,23 +12,17 @@ from coordination.celery_outbox.sweeper import job
 from coordination.connections.celery import broker as celery_broker
 from coordination.connections.celery.broker import Broker
 from coordination.runtime import deadlines
-from tests.support.celery_outbox.in_process import as_in_production, shop
 from tests.support.celery_outbox.stopped_clocks import (
     INSTANT_S,
     LEASE_US,
     SECOND_US,
-    clocks,
-    fragile_outbox,
     named,
     numbered,
-    outbox,
     row,
     rows,
 )
-from tests.support.connections.own_redis import own_redis
 from tests.support.contexts.rollbacks import PlannedRollback
 
-__all__ = ["as_in_production", "clocks", "fragile_outbox", "outbox", "own_redis", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 BATCH = 3

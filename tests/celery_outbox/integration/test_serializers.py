@@ -26,14 +26,12 @@ from coordination.celery_outbox.sweeper import surroundings
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.security.audit.actions import Action
 from tests.support.celery_outbox.in_process import (
-    as_in_production,
     effects,
-    shop,
     states,
     sweep,
     write,
 )
-from tests.support.celery_outbox.serializers import OWN_JSON, SEALED, Traced, own_serializers
+from tests.support.celery_outbox.serializers import OWN_JSON, SEALED, Traced
 from tests.support.security.key_rotation import KEYS
 from tests.support.waiting import until
 
@@ -41,7 +39,6 @@ with warnings.catch_warnings(action="ignore"):  # its docstrings have invalid es
     from celery_once import QueueOnce
     from celery_once.backends import redis as once_redis
 
-__all__ = ["as_in_production", "own_serializers", "shop"]
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases="__all__"),
     pytest.mark.usefixtures("as_in_production"),

@@ -9,11 +9,8 @@ from django.db import connections, transaction
 
 from coordination.celery_outbox.worker.recorder import DatabaseRecorder
 from tests.support.databases import ALIASES
-from tests.support.queues.stores import sqlite_queues
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.waiting import DEADLINE_S, pass_time
-
-__all__ = ["sqlite_queues"]
 
 
 @pytest.mark.core

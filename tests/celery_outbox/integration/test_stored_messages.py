@@ -17,10 +17,9 @@ from coordination.celery_outbox.sending import publishing
 from coordination.connections.celery.broker import broker_of
 from coordination.connections.celery.deliveries import QUEUE_HEADER
 from coordination.connections.celery.messages import EncodedMessage
-from tests.support.celery_outbox.in_process import LocalApp, shop, states, sweep
+from tests.support.celery_outbox.in_process import LocalApp, states, sweep
 from tests.support.waiting import until
 
-__all__ = ["shop"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 LATER = datetime(2100, 1, 1, tzinfo=UTC)

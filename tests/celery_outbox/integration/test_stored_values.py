@@ -15,15 +15,14 @@ from coordination.exceptions import DecryptionFailed
 from coordination.health.probes import value_locations
 from coordination.queues.inbox.tables import InboxRecord
 from coordination.security import encryption
-from tests.support.celery_outbox.in_process import effects, shop, states, sweep, write
+from tests.support.celery_outbox.in_process import effects, states, sweep, write
 from tests.support.security import dumps
-from tests.support.security.key_rotation import empty_stores, reencrypt, use_keys
+from tests.support.security.key_rotation import reencrypt
 from tests.support.supervisor.projects import ROOT
 from tests.support.transactions import broker
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
 
-__all__ = ["empty_stores", "shop", "use_keys"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 SECRET = "card-4111-1111-1111-1111-of-ada"

@@ -13,13 +13,9 @@ from coordination.connections.celery import mailboxes as celery_mailboxes
 from coordination.connections.celery import markers as celery_markers
 from coordination.connections.celery.broker import Broker, broker_of
 from coordination.exceptions import CoordinationError, StoreUnavailable
-from tests.support.celery_outbox.in_process import shop
-from tests.support.celery_outbox.rabbit_outbox import rabbit
-from tests.support.celery_outbox.stopped_clocks import clocks, named
+from tests.support.celery_outbox.stopped_clocks import named
 from tests.support.deadlines import GENEROUS_S
-from tests.support.queues.rabbitmq_store import node
 
-__all__ = ["clocks", "node", "rabbit", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.slow]
 
 

@@ -11,10 +11,9 @@ from celery import chain, group
 from django.db import connection, transaction
 
 from coordination.celery_outbox.sending import transactions
-from tests.support.celery_outbox.in_process import as_in_production, shop, states
+from tests.support.celery_outbox.in_process import states
 from tests.support.contexts.rollbacks import PlannedRollback
 
-__all__ = ["as_in_production", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
 
 

@@ -13,19 +13,15 @@ from celery.worker import state
 from coordination.celery_outbox.worker import main_process
 from coordination.celery_outbox.worker.request_states import RequestState
 from coordination.connections.celery import requests as celery_requests
-from tests.support.celery_outbox.in_process import as_in_production, shop, states
-from tests.support.celery_outbox.stepped_worker import worker
+from tests.support.celery_outbox.in_process import states
 from tests.support.celery_outbox.stopped_clocks import (
     INSTANT_S,
-    clocks,
     named,
-    outbox,
     row,
     rows,
 )
 from tests.support.waiting import until
 
-__all__ = ["as_in_production", "clocks", "outbox", "shop", "worker"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 

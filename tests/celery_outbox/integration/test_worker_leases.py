@@ -12,15 +12,12 @@ from coordination.celery_outbox.worker.outage import Availability
 from coordination.celery_outbox.worker.repository import ClaimedMessages
 from coordination.connections.celery import mailboxes as celery_mailboxes
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
-from tests.support.celery_outbox.in_process import as_in_production, shop, states
-from tests.support.celery_outbox.stepped_worker import worker
+from tests.support.celery_outbox.in_process import states
 from tests.support.celery_outbox.stopped_clocks import (
     INSTANT_S,
     LEASE_US,
     SECOND_US,
-    clocks,
     named,
-    outbox,
     row,
     rows,
 )
@@ -28,7 +25,6 @@ from tests.support.connections.database_outage import database_outage
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
 
-__all__ = ["as_in_production", "clocks", "outbox", "shop", "worker"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 HOLD_US = 300 * SECOND_US

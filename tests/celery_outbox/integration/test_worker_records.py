@@ -22,20 +22,16 @@ from coordination.celery_outbox.worker.repository import (
     GrantedClaim,
     Refusal,
 )
-from tests.support.celery_outbox.in_process import shop
 from tests.support.celery_outbox.stopped_clocks import (
     LEASE_US,
     SECOND_US,
-    clocks,
     named,
     numbered,
-    outbox,
     row,
     rows,
 )
 from tests.support.waiting import DEADLINE_S
 
-__all__ = ["clocks", "outbox", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 HOLD_US = 300 * SECOND_US

@@ -16,21 +16,17 @@ from coordination.celery_outbox.tables import CeleryMessage
 from coordination.celery_outbox.worker.repository import ClaimedMessages
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.queues.inbox.tables import InboxRecord
-from tests.support.celery_outbox.in_process import as_in_production, effects, shop, states, write
-from tests.support.celery_outbox.stepped_worker import worker
+from tests.support.celery_outbox.in_process import effects, states, write
 from tests.support.celery_outbox.stopped_clocks import (
     LEASE_US,
     SECOND_US,
-    clocks,
     named,
-    outbox,
     row,
     rows,
 )
 from tests.support.connections.database_outage import database_outage
 from tests.support.waiting import until
 
-__all__ = ["as_in_production", "clocks", "outbox", "shop", "worker"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
 
 

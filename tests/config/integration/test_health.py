@@ -16,10 +16,7 @@ from config import health
 from config.servers import Servers
 from config.servers.ports import free_port
 from coordination.health.probes.broker_check import BrokerConnection
-from tests.support.connections.own_redis import own_redis
 from tests.support.deadlines import within
-
-__all__ = ["own_redis"]
 
 pytestmark = pytest.mark.django_db(databases=["default", "bank_a", "bank_b"], transaction=True)
 

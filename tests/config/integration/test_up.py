@@ -10,13 +10,12 @@ import psutil
 import pytest
 
 from config.servers.ports import free_port
-from tests.support.make_up import ROOT, Up, up
+from tests.support.make_up import ROOT, Up
 from tests.support.process_trees import arguments_of, for_each_existing
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
-__all__ = ["up"]
 
 PARTS = {
     "config.asgi:application",

@@ -16,12 +16,9 @@ from coordination.connections.postgresql import pool as private_pools
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock, deadlines
-from tests.support.connections.pgbouncer import pool
 from tests.support.databases import ALIASES
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import pass_time, until
-
-__all__ = ["pool"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -15,9 +15,7 @@ from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.queues.stores.redis.keys import key_of
 from coordination.runtime.retry import retry_if_unknown
-from tests.support.connections.own_redis import OwnRedis, own, own_redis
-
-__all__ = ["own", "own_redis"]
+from tests.support.connections.own_redis import OwnRedis
 
 
 def set_optimistically(name: str) -> None:

@@ -14,12 +14,10 @@ from coordination.connections.shared_connections import close_idle, shared_conne
 from coordination.exceptions import StoreUnavailable
 from coordination.transactions.stores.backends import store
 from coordination.workers.celery import local_workers
-from tests.support.connections.unconfigured_postgresql import unconfigured
 from tests.support.databases import WITH_LEDGERS
 from tests.support.threads import at_once
 from tests.support.transactions import recovery
 
-__all__ = ["unconfigured"]
 pytestmark = WITH_LEDGERS
 
 PLAN = visits.VisitPlan(servers={"bank_a": "one", "bank_b": "one"}, kept=frozenset({"bank_a"}))

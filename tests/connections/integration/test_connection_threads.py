@@ -10,12 +10,7 @@ from coordination.transactions.core.types import Outcome
 from coordination.transactions.execution import worker_batch
 from coordination.transactions.messaging.outcome_mailbox import Decision, Mailbox
 from tests.support.databases import ALIASES
-from tests.support.django_tasks.task_queues import name
-from tests.support.queues.stores import rabbitmq_queues
-from tests.support.runtime.injected_errors import fail_once
 from tests.support.waiting import until
-
-__all__ = ["fail_once", "name", "rabbitmq_queues"]
 
 GID = "bank-00000000-0000000000000000"
 

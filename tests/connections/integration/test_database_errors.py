@@ -30,11 +30,8 @@ from coordination.connections.django_db.deadlines import (
 from coordination.connections.postgresql.pool import PostgreSQLPool, drop_all
 from coordination.django_tasks.database_retry import retry_during_outage
 from coordination.health.doctor.database import probe
-from tests.support.connections.mariadb import mariadb
 from tests.support.databases import ALIASES
 from tests.support.scratch_databases import scratch_database
-
-__all__ = ["mariadb"]
 
 pytestmark = [pytest.mark.core, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 

@@ -21,13 +21,10 @@ from coordination.health.doctor import database as database_probe
 from coordination.runtime.wakeup import WakeupRegistry
 from coordination.versions.client.attempt import Attempt
 from dashboard.database import query_timeout
-from tests.support.connections.pgbouncer import pool
 from tests.support.databases import ALIASES
 from tests.support.transactions import ledger
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
-
-__all__ = ["pool"]
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),

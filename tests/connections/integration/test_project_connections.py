@@ -25,12 +25,9 @@ from coordination.locks.continuations import repository as continuations
 from coordination.locks.continuations.types import ContinuationState
 from coordination.models import Continuation, OutboxMessage, Transaction
 from coordination.queues.outbox import relay
-from tests.support.connections.pgbouncer import pool
 from tests.support.databases import ALIASES
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
-
-__all__ = ["pool"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

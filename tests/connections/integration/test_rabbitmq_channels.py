@@ -9,10 +9,7 @@ from coordination.exceptions import StoreUnavailable
 from coordination.queues.api import Queue
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.queues.consumption import one
-from tests.support.queues.rabbitmq_store import configured, node, q
 from tests.support.waiting import until
-
-__all__ = ["configured", "node", "q"]
 
 CHANNEL_MAX = 5
 

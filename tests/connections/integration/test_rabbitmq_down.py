@@ -26,12 +26,9 @@ from coordination.queues.observe.sampler import QueueSampler
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import one
-from tests.support.queues.rabbitmq_store import configured, node
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
-
-__all__ = ["configured", "node"]
 
 
 @pytest.fixture

@@ -15,10 +15,8 @@ from coordination.exceptions import NotSupportedByStore
 from coordination.health.doctor import Probe
 from coordination.health.doctor import redis as redis_probe
 from coordination.locks.client import heartbeat
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.waiting import until
-
-__all__ = ["own_redis"]
 
 CONCORD_KEYS = ("~concord:*", "resetchannels", "&concord:*")
 NO_ADMIN = ("+@all", "-@admin", "-@dangerous")

@@ -29,11 +29,9 @@ from coordination.health.doctor import broker
 from coordination.health.doctor import redis as redis_probe
 from coordination.queues.stores.redis.keys import keys_of, shard_of
 from coordination.queues.stores.redis.store import RedisQueues
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.redis_cluster import RedisCluster
 from tests.support.waiting import until
-
-__all__ = ["own_redis"]
 
 KEYS = [f"key-{number}" for number in range(30)]
 

@@ -24,11 +24,9 @@ from coordination.exceptions import (
     StoreUnavailable,
 )
 from coordination.runtime import clock, deadlines
-from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own_redis, tls_url
+from tests.support.connections.own_redis import CuttingProxy, OwnRedis
 from tests.support.deadlines import GENEROUS_S, times_out
 from tests.support.runtime.forked_child import fork, succeeded
-
-__all__ = ["own_redis", "tls_url"]
 
 
 @pytest.fixture

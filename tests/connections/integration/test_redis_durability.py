@@ -26,17 +26,14 @@ from coordination.health.doctor import redis_durability
 from coordination.queues.outbox import relay
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.transactions.core.types import ActualOutcome, Outcome
-from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
+from tests.support.connections.own_redis import OwnRedis, unresponsive
 from tests.support.connections.redis_cluster import RedisCluster
-from tests.support.connections.redis_sentinel import location, replica
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S
 from tests.support.queues.consumption import one
 from tests.support.queues.outbox import make_due, rows
 from tests.support.transactions.effects import Added, Published, finish, prepared
 from tests.support.waiting import until
-
-__all__ = ["location", "own_redis", "replica"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -5,9 +5,7 @@ import select
 import pytest
 
 from coordination.connections.redis.store import RedisStore
-from tests.support.connections.own_redis import OwnRedis, own_redis, tls_url
-
-__all__ = ["own_redis", "tls_url"]
+from tests.support.connections.own_redis import OwnRedis
 
 
 @pytest.mark.slow

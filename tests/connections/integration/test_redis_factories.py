@@ -16,13 +16,8 @@ from coordination import conf, counter, lock, queue, registry
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError, StoreUnavailable
 from tests.support.connections import site_classes
-from tests.support.connections.own_redis import own_redis, tls_url
-from tests.support.connections.redis_cluster import redis_cluster
-from tests.support.connections.redis_sentinel import location, replica
 from tests.support.deadlines import GENEROUS_S, times_out
 from tests.support.waiting import until
-
-__all__ = ["location", "own_redis", "redis_cluster", "replica", "tls_url"]
 
 SITE = site_classes.__name__
 SECRET = "hunter2"

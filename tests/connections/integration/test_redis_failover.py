@@ -12,10 +12,8 @@ from coordination import counter, lock, queue
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from tests.support.connections.losing_proxy import LosingProxy
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.deadlines import GENEROUS_S, short_deadline
-
-__all__ = ["own_redis"]
 
 
 @pytest.fixture

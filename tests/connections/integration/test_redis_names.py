@@ -9,11 +9,11 @@ from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import ConflictError, OutcomeUnknown, StoreUnavailable
 from coordination.versions.core.types import ABSENT
 from coordination.versions.stores.redis.store import RedisVersions
-from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own, own_redis, unresponsive
+from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own, unresponsive
 from tests.support.deadlines import SHORT_S, within
 from tests.support.runtime.forked_child import fork, succeeded
 
-__all__ = ["own", "own_redis"]
+__all__ = ["own"]
 
 
 def write(name: str, value: object) -> None:

@@ -10,15 +10,9 @@ from coordination import counter, lock, registry
 from coordination.connections.redis.sentinel import watcher
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
-from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.connections.redis_sentinel import (
-    location,
-    replica,
-)
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.waiting import until
-
-__all__ = ["location", "own_redis", "replica"]
 
 
 def test_store_finds_the_primary_by_the_sentinels_of_a_django_redis_cache(

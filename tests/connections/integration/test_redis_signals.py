@@ -12,13 +12,13 @@ import pytest
 from coordination import lock
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.redis.store import RedisLocks
-from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.locks.notifications import LONG_WAIT_S, without_polling
+from tests.support.connections.own_redis import OwnRedis
+from tests.support.locks.notifications import LONG_WAIT_S
 from tests.support.locks.redis_locks import own
 from tests.support.locks.store_requests import held
 from tests.support.waiting import BEFORE_EXPIRY_S, until
 
-__all__ = ["own", "own_redis", "without_polling"]
+__all__ = ["own"]
 
 SECONDS = 4
 

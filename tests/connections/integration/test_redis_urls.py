@@ -8,9 +8,7 @@ import redis
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import InvalidArgument, StoreUnavailable
 from coordination.health.doctor import redis as redis_probe
-from tests.support.connections.own_redis import as_only_store, own_redis, tls_url
-
-__all__ = ["own_redis", "tls_url"]
+from tests.support.connections.own_redis import as_only_store
 
 
 class Tokens(redis.CredentialProvider):

@@ -24,13 +24,11 @@ from coordination.models import LossReport, Violation
 from coordination.security.redis_scan import scan_keys
 from coordination.testing.isolation import isolated_servers
 from coordination.workers.heartbeats.neighbours import announce, neighbours_of
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S
 from tests.support.queues.consumption import one
 from tests.support.waiting import until
-
-__all__ = ["own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

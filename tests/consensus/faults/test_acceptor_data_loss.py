@@ -37,12 +37,7 @@ from tests.support.consensus.faults import (
 from tests.support.consensus.fixtures import (
     BOOTSTRAP_MS,
     RedisQuorumServers,
-    _quorum_servers,
-    elect,
-    servers_of_quorum,
 )
-
-__all__ = ["_quorum_servers", "elect", "servers_of_quorum"]
 
 DEADLINE_S = 3.0
 Elect = Callable[..., PaxosRegisters]

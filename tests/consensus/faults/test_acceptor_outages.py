@@ -27,13 +27,8 @@ from tests.support.consensus.faults import (
 from tests.support.consensus.fixtures import (
     ALIASES,
     RedisQuorumServers,
-    _quorum_servers,
-    elect,
-    servers_of_quorum,
 )
 from tests.support.deadlines import SHORT_S, short_deadline, within
-
-__all__ = ["_quorum_servers", "elect", "servers_of_quorum"]
 
 DEADLINE_S = 3.0
 ENDLESS_MS = 600_000

@@ -16,9 +16,6 @@ from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from tests.support.connections.losing_proxy import LosingProxy
 from tests.support.consensus.fixtures import (
     RedisQuorumServers,
-    _quorum_servers,
-    elect,
-    servers_of_quorum,
 )
 from tests.support.linearizability.checker import (
     Linearizable,
@@ -27,8 +24,6 @@ from tests.support.linearizability.checker import (
     check,
 )
 from tests.support.linearizability.register_model import EMPTY, NO_RESPONSE, RegisterModel
-
-__all__ = ["_quorum_servers", "elect", "servers_of_quorum"]
 
 CALLERS, CALLS, REGISTERS = 5, 5, 16
 DEADLINE_MS = 3_000

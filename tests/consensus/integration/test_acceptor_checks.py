@@ -15,12 +15,7 @@ from coordination.management.subcommands import acceptors
 from tests.support.consensus.fixtures import (
     ALIASES,
     RedisQuorumServers,
-    _quorum_servers,
-    elect,
-    servers_of_quorum,
 )
-
-__all__ = ["_quorum_servers", "elect", "servers_of_quorum"]
 
 Elect = Callable[..., PaxosRegisters]
 

@@ -6,11 +6,8 @@ from coordination.counters.stores.postgresql import store as counter_store
 from coordination.queues.stores.postgresql import store as queue_store
 from tests.support.contention.joined_calls import NEVER_WAIT, WAIT_LIKE_A_ROW, Subject
 from tests.support.contention.open_transactions import open_transactions
-from tests.support.django_tasks.task_queues import backend
-from tests.support.guarded.installing import app, tables
+from tests.support.guarded.installing import tables
 from tests.support.transactions import broker
-
-__all__ = ["app", "backend"]
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.slow]
 

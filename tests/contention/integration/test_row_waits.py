@@ -18,14 +18,11 @@ from coordination.exceptions import QueueFull, StoreUnavailable, TransactionAbor
 from coordination.queues.stores.backends import queue_store
 from coordination.transactions.block import deadlock_check
 from tests.support.contention.open_transactions import open_transactions
-from tests.support.counters.counter_stores import sqlite_counters
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S, SHORT_S, short_deadline
 from tests.support.threads import disconnected
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import DEADLINE_S, pass_time
-
-__all__ = ["sqlite_counters"]
 
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 

@@ -17,10 +17,6 @@ from tests.support.counters import counter_agents
 from tests.support.counters.counter_stores import (
     STORES,
     _django_db_helper,
-    database_counters,
-    redis_counters,
-    sqlite_counters,
-    zookeeper_counters,
 )
 from tests.support.linearizability.checker import Linearizable, check
 from tests.support.linearizability.counter_model import CounterModel
@@ -28,13 +24,7 @@ from tests.support.locks import lock_agents
 from tests.support.locks.lock_agents import Agent, AgentLog
 from tests.support.waiting import pass_time
 
-__all__ = [
-    "_django_db_helper",
-    "database_counters",
-    "redis_counters",
-    "sqlite_counters",
-    "zookeeper_counters",
-]
+__all__ = ["_django_db_helper"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

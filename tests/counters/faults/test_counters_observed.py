@@ -13,11 +13,9 @@ import pytest
 from coordination import counter
 from coordination.base.observer.records import Verdict, Violation
 from coordination.counters.observe.records import CounterRecord
-from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.counters.counter_observing import covered, own
+from tests.support.connections.own_redis import OwnRedis
+from tests.support.counters.counter_observing import covered
 from tests.support.waiting import until
-
-__all__ = ["own", "own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -23,7 +23,7 @@ from coordination.counters.observe.checker import CounterViolationKind
 from coordination.counters.observe.records import CounterWatch
 from coordination.counters.observe.writer import CounterProjection
 from coordination.counters.stores.redis.store import shard_of, shard_prefix
-from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
+from tests.support.connections.own_redis import OwnRedis, unresponsive
 from tests.support.counters.counter_observing import (
     an_auditor,
     an_importer,
@@ -34,13 +34,10 @@ from tests.support.counters.counter_observing import (
     count,
     judged,
     observe,
-    own,
     record,
 )
 from tests.support.observing.observer_steps import add_overdue_row, run_sql
 from tests.support.threads import at_once
-
-__all__ = ["own", "own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

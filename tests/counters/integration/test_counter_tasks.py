@@ -10,9 +10,7 @@ from pytest_django import Settings
 
 from coordination import counter
 from coordination.counters import tasks
-from tests.support.connections.own_redis import OwnRedis, own_redis
-
-__all__ = ["own_redis"]
+from tests.support.connections.own_redis import OwnRedis
 
 
 @pytest.fixture(autouse=True)

@@ -17,7 +17,6 @@ from coordination.counters.stores.backends import event_sources, monitored_tombs
 from coordination.counters.stores.event_source import CounterShardKey
 from coordination.counters.stores.redis.store import shard_of, shard_prefix
 from coordination.counters.stores.zookeeper.store import CounterCall
-from tests.support.connections.own_redis import own_redis
 from tests.support.counters.counter_observing import (
     _nothing_observed_yet,
     audit,
@@ -27,26 +26,16 @@ from tests.support.counters.counter_observing import (
     judged,
     observe,
     only,
-    own,
     record,
 )
 from tests.support.counters.counter_stores import (
     STORES,
     _django_db_helper,
-    database_counters,
-    sqlite_counters,
 )
 from tests.support.observing.observer_steps import run_sql
 from tests.support.waiting import pass_time
 
-__all__ = [
-    "_django_db_helper",
-    "_nothing_observed_yet",
-    "database_counters",
-    "own",
-    "own_redis",
-    "sqlite_counters",
-]
+__all__ = ["_django_db_helper", "_nothing_observed_yet"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -50,23 +50,12 @@ from tests.support.counters.counter_observing import (
 )
 from tests.support.counters.counter_stores import (
     _django_db_helper,
-    database_counters,
-    redis_counters,
-    sqlite_counters,
-    zookeeper_counters,
 )
 from tests.support.locks.zookeeper_store import client_of
 from tests.support.observing.observer_steps import run_sql
 from tests.support.unusual_arguments import unusual_names
 
-__all__ = [
-    "_django_db_helper",
-    "_nothing_observed_yet",
-    "database_counters",
-    "redis_counters",
-    "sqlite_counters",
-    "zookeeper_counters",
-]
+__all__ = ["_django_db_helper", "_nothing_observed_yet"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

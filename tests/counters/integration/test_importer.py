@@ -11,7 +11,7 @@ from coordination.base.observer.polling_loop import drain
 from coordination.base.observer.tables import Cursor, Event
 from coordination.counters.observe.records import CounterRecord
 from coordination.counters.stores.redis.store import shard_of, shard_prefix
-from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
+from tests.support.connections.own_redis import OwnRedis, unresponsive
 from tests.support.counters.counter_observing import (
     an_importer,
     an_observer,
@@ -19,13 +19,10 @@ from tests.support.counters.counter_observing import (
     covered,
     events,
     observe,
-    own,
     record,
 )
 from tests.support.observing.observer_steps import observe_once, stepping
-from tests.support.transactions.crashes.outages import DieAt, die_at
-
-__all__ = ["die_at", "own", "own_redis"]
+from tests.support.transactions.crashes.outages import DieAt
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -13,12 +13,9 @@ from coordination.counters.observe.writer import CounterProjection
 from coordination.counters.stores.backends import event_sources
 from coordination.counters.stores.redis import events as redis_events
 from coordination.counters.stores.redis.store import shard_of
-from tests.support.connections.own_redis import own_redis
-from tests.support.counters.counter_observing import an_importer, events, own
+from tests.support.counters.counter_observing import an_importer, events
 from tests.support.observing.observer_steps import committer_of
 from tests.support.waiting import until
-
-__all__ = ["own", "own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -2,11 +2,8 @@
 
 import pytest
 
-from tests.support.connections.own_redis import own_redis
-from tests.support.counters.counter_observing import audit, count, judged, observe, own
-from tests.support.transactions.crashes.outages import die_at
+from tests.support.counters.counter_observing import audit, count, judged, observe
 
-__all__ = ["die_at", "own", "own_redis"]
 pytestmark = pytest.mark.django_db(transaction=True)
 
 

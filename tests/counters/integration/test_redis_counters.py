@@ -23,12 +23,10 @@ from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
 )
-from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
+from tests.support.connections.own_redis import OwnRedis, unresponsive
 from tests.support.connections.postgresql_proxy import PostgresProxy
 from tests.support.counters.counter_operations import VERBS
 from tests.support.deadlines import GENEROUS_S, SHORT_S, within
-
-__all__ = ["own_redis"]
 
 
 @pytest.fixture

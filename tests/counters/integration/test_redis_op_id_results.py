@@ -6,9 +6,7 @@ import pytest
 import redis
 
 from coordination.connections.redis.lua import SHARED_LUA
-from tests.support.connections.own_redis import OwnRedis, own_redis
-
-__all__ = ["own_redis"]
+from tests.support.connections.own_redis import OwnRedis
 
 PREFIX = "concord:{test}:"
 HEADER = f"{PREFIX}results"

@@ -17,11 +17,11 @@ from coordination import counter
 from coordination.connections.sqlite.django_file import DjangoFile
 from coordination.counters.stores.sqlite import store
 from coordination.exceptions import StoreUnavailable
-from tests.support.counters.counter_stores import LITE, _django_db_helper, sqlite_counters
+from tests.support.counters.counter_stores import LITE, _django_db_helper
 from tests.support.deadlines import SHORT_S, within
 from tests.support.transactions.ledger import execute
 
-__all__ = ["_django_db_helper", "sqlite_counters"]
+__all__ = ["_django_db_helper"]
 
 HOLDER = """
 import sqlite3, sys

@@ -11,14 +11,11 @@ from pytest_django import Settings
 from coordination import counter, registry
 from coordination.counters.stores.zookeeper import store
 from coordination.exceptions import BoundExceeded, OutcomeUnknown, StoreUnavailable
-from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper, own_zookeeper
+from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper
 from tests.support.counters.counter_operations import VERBS
 from tests.support.deadlines import GENEROUS_S, SHORT_S, within
-from tests.support.locks.zookeeper_store import root
 from tests.support.threads import at_once
 from tests.support.waiting import until
-
-__all__ = ["own_zookeeper", "root"]
 
 
 @pytest.fixture

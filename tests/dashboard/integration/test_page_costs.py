@@ -26,10 +26,6 @@ from dashboard.lists.shared_rows import discard_shared_rows
 from tests.support.dashboard.aging import NAME, add_copies, create_site
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
-from tests.support.django_tasks.task_queues import backend, database, name
-from tests.support.queues.stores import postgresql_queues
-
-__all__ = ["backend", "database", "name", "postgresql_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -18,11 +18,9 @@ from dashboard.format.links import message_url, queue_url
 from dashboard.limits import MESSAGE_ROWS
 from tests.support.connections import frozen_redis
 from tests.support.dashboard.page_content import ERROR_BANNER
-from tests.support.dashboard.queues import emptied, message, queue_operator, record
+from tests.support.dashboard.queues import message, queue_operator, record
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
-
-__all__ = ["emptied"]
 
 freeze_redis = frozen_redis.freeze_redis
 

@@ -24,7 +24,6 @@ from dashboard.queues.rows import QUEUE_GRAMMAR, QUEUE_STATES
 from tests.support.connections import frozen_redis
 from tests.support.dashboard.queues import (
     ago,
-    emptied,
     flow,
     in_flight,
     letter,
@@ -40,8 +39,6 @@ from tests.support.databases import ALIASES
 from tests.support.queues import stores
 from tests.support.table_statistics import rows_read
 from tests.support.transactions.ledger import execute
-
-__all__ = ["emptied"]
 
 freeze_redis = frozen_redis.freeze_redis
 rabbitmq_queues = stores.rabbitmq_queues

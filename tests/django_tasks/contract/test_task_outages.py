@@ -16,14 +16,11 @@ from coordination.django_tasks.tables import TaskRow
 from coordination.queues.client import exactly_once, outage_probe
 from coordination.queues.core import outage_rules
 from tests.support.connections.losing_proxy import LosingProxy
-from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import attempt_next, finished, summary
 from tests.support.queues.effects import Effects
 from tests.support.waiting import until
-
-__all__ = ["own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 BANK = "bank_a"

@@ -31,7 +31,6 @@ from coordination.queues.outbox import relay
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.testing.queue_sandbox import sandbox
 from coordination.transactions.block import decided_commit
-from tests.support.connections.pgbouncer import pool
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies, unique_tasks
 from tests.support.django_tasks.task_queues import attempt_next, finished, summary
@@ -44,7 +43,6 @@ from tests.support.transactions.block.writes import add, list_databases
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import pass_time, until
 
-__all__ = ["pool"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 HELD = ["READY", 0]

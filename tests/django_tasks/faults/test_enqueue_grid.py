@@ -11,12 +11,9 @@ from itertools import product
 import pytest
 
 from tests.support.contexts.catalog import CONTEXTS
-from tests.support.contexts.fixtures import context_servers, contexts
-from tests.support.contexts.isolation import default_level
 from tests.support.contexts.rollbacks import SAVEPOINTS
 from tests.support.django_tasks.enqueuer import BACKENDS, EARLIER_KEYS, Enqueuer
 
-__all__ = ["context_servers", "contexts", "default_level"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 FACTORS = {

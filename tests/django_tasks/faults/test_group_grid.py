@@ -5,14 +5,12 @@ import pytest
 from coordination.models import TaskGroup
 from coordination.queues.outbox import relay
 from tests.support.contexts.catalog import CONTEXTS
-from tests.support.contexts.fixtures import context_servers, contexts
 from tests.support.contexts.jobs import start_celery
 from tests.support.databases import ALIASES
 from tests.support.django_tasks.fan_out_program import FanOut
-from tests.support.django_tasks.follow_up_tasks import after, part, sweep
-from tests.support.django_tasks.task_queues import attempt_next, backend, name
+from tests.support.django_tasks.follow_up_tasks import part, sweep
+from tests.support.django_tasks.task_queues import attempt_next
 
-__all__ = ["after", "backend", "context_servers", "contexts", "name"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 NAMES = [name for name, context in CONTEXTS.items() if not context.abandoned_by]

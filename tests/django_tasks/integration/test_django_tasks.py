@@ -35,25 +35,10 @@ from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import (
     Backend,
-    anywhere,
     attempt_next,
-    backend,
-    database,
-    name,
     run_all_tasks,
 )
 from tests.support.queues.consumption import one
-from tests.support.queues.stores import postgresql_queues, redis_queues, sqlite_queues
-
-__all__ = [
-    "anywhere",
-    "backend",
-    "database",
-    "name",
-    "postgresql_queues",
-    "redis_queues",
-    "sqlite_queues",
-]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -9,13 +9,10 @@ from coordination.exceptions import OutcomeUnknown, QueuePaused
 from tests.support.connections.pool_statements import interrupt_once
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend, database, name, run_all_tasks, summary
+from tests.support.django_tasks.task_queues import run_all_tasks, summary
 from tests.support.queues.consumption import balanced
-from tests.support.queues.stores import postgresql_queues
 from tests.support.threads import at_once
 from tests.support.transactions.ledger import execute
-
-__all__ = ["backend", "database", "name", "postgresql_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -26,15 +26,12 @@ from coordination.queues.client.reservation import Reservation
 from coordination.queues.stores.companions import with_companion
 from coordination.security.project_identity import HEADER, ProjectIdentity
 from coordination.testing.child_processes import die, start
-from tests.support.connections.pool_statements import interrupt_once, statements
+from tests.support.connections.pool_statements import interrupt_once
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend, database, name, summary
+from tests.support.django_tasks.task_queues import summary
 from tests.support.queues.consumption import balanced
-from tests.support.queues.stores import postgresql_queues
 from tests.support.waiting import pass_time, until
-
-__all__ = ["backend", "database", "name", "postgresql_queues", "statements"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

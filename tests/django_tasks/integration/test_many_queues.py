@@ -16,14 +16,10 @@ from coordination.django_tasks.task_handler import TaskHandler
 from coordination.queues.client.consumer import prepared_consumer
 from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.stores.postgresql import reserve_calls
-from tests.support.connections.pool_statements import statements
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend, database, finished, name
-from tests.support.queues.stores import postgresql_queues
+from tests.support.django_tasks.task_queues import finished
 from tests.support.waiting import until
-
-__all__ = ["backend", "database", "name", "postgresql_queues", "statements"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

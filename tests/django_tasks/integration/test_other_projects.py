@@ -21,18 +21,14 @@ from coordination.queues.client.attempt import HandlerAttempt
 from coordination.runtime.retry import RetryPace
 from coordination.security.project_identity import HEADER, ProjectIdentity
 from coordination.workers.heartbeats.neighbours import announce
-from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S
 from tests.support.django_tasks.task_bodies import add
-from tests.support.django_tasks.task_queues import attempt_next, backend, summary
+from tests.support.django_tasks.task_queues import attempt_next, summary
 from tests.support.django_tasks.unique_tasks import same_template
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import one
-from tests.support.queues.stores import sqlite_queues
 from tests.support.waiting import until
-
-__all__ = ["backend", "own_redis", "sqlite_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

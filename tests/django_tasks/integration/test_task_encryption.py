@@ -11,11 +11,8 @@ from coordination.django_tasks.tables import TaskRow
 from coordination.security.encryption import JSON_MARKER
 from tests.support.databases import ALIASES
 from tests.support.django_tasks.task_bodies import echo, third_time
-from tests.support.django_tasks.task_queues import backend, database, name, run_all_tasks
+from tests.support.django_tasks.task_queues import run_all_tasks
 from tests.support.queues.encryption import MARKER, scan_all, use_keys
-from tests.support.queues.stores import postgresql_queues
-
-__all__ = ["backend", "database", "name", "postgresql_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -12,12 +12,8 @@ from coordination.queues.client.execution import attempt_runner
 from coordination.queues.core.types import SettleAction
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend, database, name
 from tests.support.logged_errors import logged_errors
 from tests.support.queues.consumption import one
-from tests.support.queues.stores import postgresql_queues
-
-__all__ = ["backend", "database", "name", "postgresql_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

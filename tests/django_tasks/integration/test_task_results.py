@@ -27,11 +27,8 @@ from coordination.queues.core.types import SettleAction
 from coordination.testing.child_processes import start
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import Backend, backend, database, name, run_all_tasks
+from tests.support.django_tasks.task_queues import Backend, run_all_tasks
 from tests.support.queues.consumption import one
-from tests.support.queues.stores import postgresql_queues, redis_queues
-
-__all__ = ["backend", "database", "name", "postgresql_queues", "redis_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -18,18 +18,7 @@ from coordination.django_tasks.tables import TaskRow
 from coordination.django_tasks.value_encoding import MARKER
 from tests.support.databases import ALIASES
 from tests.support.django_tasks.task_bodies import echo
-from tests.support.django_tasks.task_queues import anywhere, backend, database, name, run_all_tasks
-from tests.support.queues.stores import postgresql_queues, redis_queues, sqlite_queues
-
-__all__ = [
-    "anywhere",
-    "backend",
-    "database",
-    "name",
-    "postgresql_queues",
-    "redis_queues",
-    "sqlite_queues",
-]
+from tests.support.django_tasks.task_queues import run_all_tasks
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

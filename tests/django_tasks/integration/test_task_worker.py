@@ -15,32 +15,14 @@ from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import OutcomeUnknown
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.core.types import SettleAction, Settlement
-from tests.support.connections.pool_statements import interrupt_once, statements
+from tests.support.connections.pool_statements import interrupt_once
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import (
-    anywhere,
-    backend,
-    database,
     finished,
-    name,
-    worker,
 )
 from tests.support.queues.consumption import one
-from tests.support.queues.stores import postgresql_queues, redis_queues, sqlite_queues
 from tests.support.waiting import pass_time, until
-
-__all__ = [
-    "anywhere",
-    "backend",
-    "database",
-    "name",
-    "postgresql_queues",
-    "redis_queues",
-    "sqlite_queues",
-    "statements",
-    "worker",
-]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -2,11 +2,6 @@
 
 import pytest
 
-from tests.support.connections.mariadb import mariadb
-from tests.support.connections.mysql_program import run_on_mysql
-
-__all__ = ["mariadb", "run_on_mysql"]
-
 
 @pytest.mark.slow
 def test_task_is_scheduled_cancelled_retried_and_discarded(run_on_mysql):

@@ -9,14 +9,11 @@ import psutil
 import psycopg
 import pytest
 
-from tests.support.connections.own_redis import own_redis
 from tests.support.examples.payments import serving_provider
 from tests.support.examples.projects import ROOT, ExampleProject, new_database_url
 from tests.support.process_trees import arguments_of, kill_tree
 from tests.support.scratch_databases import migrated_template
 from tests.support.waiting import until
-
-__all__ = ["own_redis"]
 
 SHOP_WORKER = ("-m", "celery", "--app", "shop", "worker", "--concurrency", "1")
 WAITING = "FROM pg_locks JOIN pg_class c ON c.oid = relation WHERE relname = '{}' AND NOT granted"

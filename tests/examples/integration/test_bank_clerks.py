@@ -9,12 +9,10 @@ from coordination.locks.core.types import ResourceKind
 from coordination.locks.stores.backends import lock_store
 from examples.bank.demo.clerks import Clerks
 from examples.bank.demo.counters import MAX_CUSTOMERS
-from tests.support.connections.own_redis import OwnRedis, own, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
-
-__all__ = ["own", "own_redis"]
 
 
 def kinds(own: OwnRedis) -> set[str]:

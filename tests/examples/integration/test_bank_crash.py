@@ -24,14 +24,11 @@ from examples.bank.databases import ALIASES, DATABASES
 from examples.bank.models import InterestRate
 from examples.bank.seed_data import VISITOR_ACCOUNTS, seed
 from examples.bank.totals import settled_total, total
-from tests.support.connections.own_redis import own, own_redis
 from tests.support.examples.bank_worker import bank_worker
 from tests.support.locks.observers import observe
 from tests.support.transactions import broker
 from tests.support.transactions.block.writes import list_databases
 from tests.support.waiting import until
-
-__all__ = ["own", "own_redis"]
 
 pytestmark = pytest.mark.django_db(databases=["default", *ALIASES], transaction=True)
 

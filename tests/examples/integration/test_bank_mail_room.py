@@ -7,13 +7,11 @@ import pytest
 from coordination import queue
 from examples.bank.demo import mail_room
 from examples.bank.demo.mail_room import MailRoom, statements
-from tests.support.connections.own_redis import OwnRedis, own, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.queues.consumption import balanced
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
-
-__all__ = ["own", "own_redis"]
 
 
 def acked() -> int:

@@ -6,9 +6,7 @@ from coordination.locks.observe.records import LockRefusal
 from examples.bank.databases import ALIASES
 from examples.bank.demo import scenes
 from examples.bank.models import InterestRate
-from tests.support.connections.own_redis import OwnRedis, own, own_redis
-
-__all__ = ["own", "own_redis"]
+from tests.support.connections.own_redis import OwnRedis
 
 pytestmark = [
     pytest.mark.slow,

@@ -8,11 +8,11 @@ from coordination import ConflictError, DecryptionFailed, StaleToken, fenced_val
 from coordination.fencing import reencryption
 from coordination.fencing.stores.backends import value_store
 from coordination.models import UNFENCED
-from tests.support.caches.encryption_keys import MARKER, UseKeys, scan_all, use_keys
+from tests.support.caches.encryption_keys import MARKER, UseKeys, scan_all
 from tests.support.guarded.installing import _django_db_helper
 from tests.support.threads import at_once
 
-__all__ = ["_django_db_helper", "use_keys"]
+__all__ = ["_django_db_helper"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

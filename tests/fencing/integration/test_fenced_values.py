@@ -23,14 +23,14 @@ from coordination.exceptions import (
 from coordination.fencing.core.types import FencedReading, FencedWriteId
 from coordination.fencing.stores.redis.store import RedisFencedValueStore, _shard
 from coordination.models import UNFENCED
-from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own_redis, unresponsive
+from tests.support.connections.own_redis import CuttingProxy, OwnRedis, unresponsive
 from tests.support.deadlines import GENEROUS_S, SHORT_S, within
 from tests.support.guarded.installing import _django_db_helper
 from tests.support.locks.store_requests import held
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.waiting import pass_time
 
-__all__ = ["_django_db_helper", "own_redis"]
+__all__ = ["_django_db_helper"]
 
 # Rejected writes are recorded in the coordinator's database.
 pytestmark = pytest.mark.django_db(transaction=True)

@@ -21,18 +21,14 @@ from coordination.locks.observe import stale_writes
 from coordination.locks.observe.records import LockRefusal
 from coordination.locks.observe.stale_writes import DEADLINE_MS, WRITES_PER_SECOND_MAX
 from coordination.locks.observe.writer import LockProjection
-from tests.support.connections.own_redis import own_redis
 from tests.support.deadlines import GENEROUS_S, within
-from tests.support.guarded.installing import app, on_postgresql
 from tests.support.guarded.models import Account
 from tests.support.guarded.triggers import fenced
-from tests.support.locks.observers import audit, observe, own
+from tests.support.locks.observers import audit, observe
 from tests.support.locks.postgresql_locks import frozen
 from tests.support.locks.store_requests import held
 from tests.support.observing.observer_steps import run_sql
 from tests.support.runtime.forked_child import fork, succeeded
-
-__all__ = ["app", "on_postgresql", "own", "own_redis"]
 
 pytestmark = [
     pytest.mark.django_db(transaction=True),

@@ -10,11 +10,10 @@ from coordination.health.doctor import database, health_messages
 from coordination.health.probes import celery_inspection
 from coordination.health.types import Cause, HealthStatus
 from coordination.workers.supervisor.roles import ProjectFacts, Role, needed_roles
-from tests.support.celery_rows import SECOND_US, celery_outbox, see_worker, store_messages
+from tests.support.celery_rows import SECOND_US, see_worker, store_messages
 from tests.support.databases import ALIASES
 from tests.support.health import all_processes_running
 
-__all__ = ["celery_outbox"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 FAILING = (Cause.CELERY_TASK_FAILING, "shop.send")

@@ -25,7 +25,7 @@ from coordination.queues.observe.records import QueueBucket
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.execution import action_runner
 from coordination.transactions.stores.tables import Branch, Transaction
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.dashboard import locks, queues
 from tests.support.dashboard.workers import tell
 from tests.support.databases import WITH_LEDGERS
@@ -33,7 +33,6 @@ from tests.support.health import all_processes_running, observer_reported
 from tests.support.observing.observing import move
 from tests.support.waiting import until
 
-__all__ = ["own_redis"]
 pytestmark = WITH_LEDGERS
 
 

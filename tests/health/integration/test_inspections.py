@@ -26,14 +26,12 @@ from coordination.transactions.deciding import importing
 from coordination.transactions.stores.tables import Branch, Transaction
 from coordination.workers.heartbeats.sender import ProcessHeartbeat
 from coordination.workers.heartbeats.types import ProcessKind, ProcessStatus
-from tests.support.connections.own_redis import own_redis
 from tests.support.dashboard.workers import known
 from tests.support.databases import WITH_LEDGERS
 from tests.support.health import all_processes_running
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
 
-__all__ = ["own_redis"]
 pytestmark = WITH_LEDGERS
 
 

@@ -12,11 +12,9 @@ from coordination.health.api import read_health, reset_health
 from coordination.health.causes import SERVER_CAUSES, Cause
 from coordination.health.probes import connection_trial
 from coordination.health.probes.broker_check import BrokerConnection
-from tests.support.connections.own_redis import own_redis
 from tests.support.databases import WITH_LEDGERS
 from tests.support.waiting import until
 
-__all__ = ["own_redis"]
 pytestmark = WITH_LEDGERS
 
 

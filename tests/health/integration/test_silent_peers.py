@@ -13,9 +13,9 @@ from coordination.transactions.execution import action_runner
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import ALIASES
 from tests.support.health import all_processes_running
-from tests.support.http.peer_projects import begin, far_tables, ours, taken, their_project, work_off
+from tests.support.http.peer_projects import begin, far_tables, taken, their_project, work_off
 
-__all__ = ["far_tables", "ours"]
+__all__ = ["far_tables"]
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.django_db(transaction=True, databases=ALIASES),

@@ -23,14 +23,8 @@ from tests.support.locks import lock_histories
 from tests.support.locks.lock_histories import History
 from tests.support.locks.lock_stores import (
     connected_store,
-    postgresql_locks,
-    redis_locks,
-    sqlite_locks,
-    zookeeper_locks,
 )
 from tests.support.locks.observers import observe, record
-
-__all__ = ["postgresql_locks", "redis_locks", "sqlite_locks", "zookeeper_locks"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -20,9 +20,7 @@ from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.tables import Barrier, Witness
 from tests.support.databases import ALIASES
 from tests.support.transactions import broker, ledger
-from tests.support.transactions.spans import Traced, trace_of, traced
-
-__all__ = ["traced"]
+from tests.support.transactions.spans import Traced, trace_of
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),

@@ -22,14 +22,13 @@ from tests.support.http.peer_projects import (
     amounts,
     begin,
     far_tables,
-    ours,
     taken,
     their_project,
     work_off,
 )
 from tests.support.transactions import broker, ledger
 
-__all__ = ["far_tables", "ours"]
+__all__ = ["far_tables"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 

@@ -9,7 +9,6 @@ from coordination import (
 from coordination.transactions import tasks
 from tests.support.databases import ALIASES
 from tests.support.http.peer_projects import KEYS, far_tables, taken, their_project, work_off
-from tests.support.security.key_rotation import use_keys
 from tests.support.transactions import recovery
 from tests.support.transactions.result_steps import (
     Charge,
@@ -22,7 +21,7 @@ from tests.support.transactions.result_steps import (
 )
 from tests.support.unusual_arguments import TYPED
 
-__all__ = ["far_tables", "no_calls", "use_keys"]
+__all__ = ["far_tables", "no_calls"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

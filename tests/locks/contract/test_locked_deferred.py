@@ -12,10 +12,7 @@ from coordination import locked, participant
 from coordination.exceptions import InvalidArgument, InvalidName, LockTimeout
 from coordination.kernel.callables import require_eager_result
 from coordination.transactions.participants import registry
-from tests.support.locks.lock_stores import redis_locks
 from tests.support.waiting import BEFORE_EXPIRY_S, until
-
-__all__ = ["redis_locks"]
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from coordination.locks.core.types import Blocked, LockMode, ReleaseResult, Requ
 from coordination.locks.stores.protocol import LockStore
 from tests.support.deadlines import within
 from tests.support.locks.lock_stores import STORES, connected_store
-from tests.support.locks.notifications import LONG_WAIT_S, without_polling
+from tests.support.locks.notifications import LONG_WAIT_S
 from tests.support.locks.store_requests import (
     WAITER_TTL_MS,
     expect_granted,
@@ -20,8 +20,6 @@ from tests.support.locks.store_requests import (
     make_request,
 )
 from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
-
-__all__ = ["without_polling"]
 
 pytestmark = pytest.mark.core
 

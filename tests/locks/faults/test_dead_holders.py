@@ -24,7 +24,6 @@ from coordination.locks.stores.backends import lock_store
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.pgbouncer import pgbouncer
 from tests.support.connections.postgresql_pair import pair
-from tests.support.connections.redis_cluster import clustered, redis_cluster
 from tests.support.connections.unreliable_proxy import UnreliableProxy
 from tests.support.deadlines import within
 from tests.support.locks.guarded_rows import rows, write
@@ -32,7 +31,6 @@ from tests.support.runtime.forked_child import fork
 from tests.support.scratch_databases import migrate
 from tests.support.waiting import BEFORE_EXPIRY_S, hold_gil, pass_time, until
 
-__all__ = ["clustered", "redis_cluster"]
 pytestmark = pytest.mark.django_db(transaction=True)
 
 GRACE_S = 1

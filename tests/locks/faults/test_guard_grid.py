@@ -22,7 +22,6 @@ import pytest
 
 from coordination import CommitRefused, LockLost, TransactionAborted, distributed_transaction, lock
 from tests.support.contexts.catalog import CONTEXTS
-from tests.support.contexts.fixtures import context_servers, contexts
 from tests.support.contexts.steps import IN_WORKER
 from tests.support.covering import pairwise
 from tests.support.deadlines import GENEROUS_S
@@ -30,7 +29,6 @@ from tests.support.locks.numbering import DATABASES, STORE, Holder, Rival, ticke
 from tests.support.transactions import broker
 from tests.support.waiting import until
 
-__all__ = ["context_servers", "contexts"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 FACTORS = {

@@ -16,14 +16,8 @@ from tests.support.locks import lock_agents
 from tests.support.locks.lock_agents import Agent, AgentLog, FencedRow
 from tests.support.locks.lock_stores import (
     STORES,
-    postgresql_locks,
-    redis_locks,
-    sqlite_locks,
-    zookeeper_locks,
 )
 from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
-
-__all__ = ["postgresql_locks", "redis_locks", "sqlite_locks", "zookeeper_locks"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -23,8 +23,6 @@ from tests.support.deadlines import SHORT_S, short_deadline, within
 from tests.support.locks.store_requests import held, lock_info
 from tests.support.locks.zookeeper_ensemble import (
     Ensemble,
-    _servers,
-    ensemble,
     highest_token_with_retries,
 )
 from tests.support.locks.zookeeper_store import (
@@ -32,13 +30,8 @@ from tests.support.locks.zookeeper_store import (
     client_of,
     end_session,
     other_process,
-    root,
-    threads,
-    use,
 )
 from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
-
-__all__ = ["_servers", "ensemble", "root", "threads", "use"]
 
 SESSION_S = 4.0
 ELECTION_S = 20.0

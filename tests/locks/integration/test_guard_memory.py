@@ -7,10 +7,8 @@ from itertools import count
 import pytest
 
 from tests.support.contexts.catalog import CONTEXTS
-from tests.support.contexts.fixtures import context_servers, contexts
 from tests.support.locks.numbering import BriefHolder
 
-__all__ = ["context_servers", "contexts"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases="__all__")]
 
 CALLS = 200

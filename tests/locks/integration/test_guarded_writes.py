@@ -13,14 +13,12 @@ from django.db import IntegrityError, ProgrammingError, connection, transaction
 from django.test.utils import CaptureQueriesContext
 
 from coordination import CommitRefused, LockLost, lock
-from tests.support.connections.pgbouncer import pool
 from tests.support.locks.guarded_rows import force, lose, rows, write
 from tests.support.testing.case_transactions import as_test_case
 from tests.support.threads import at_once
 from tests.support.transactions.block.writes import list_databases
 from tests.support.transactions.ledger import ALIASES
 
-__all__ = ["pool"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 INSERT = "INSERT INTO auth_group (name) VALUES ('row 2')"

@@ -14,9 +14,8 @@ from tests.support.beat_records import SteppedBeat, age_records
 from tests.support.celery_rows import store_messages
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import observe_once
-from tests.support.security.key_rotation import KEYS, empty_stores, use_keys
+from tests.support.security.key_rotation import KEYS
 
-__all__ = ["empty_stores", "use_keys"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 REASON = ("--reason", "see incident OPS-4410")

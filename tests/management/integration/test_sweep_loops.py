@@ -22,7 +22,6 @@ from coordination.locks.continuations.tables import Continuation
 from coordination.queues.bulk.tables import QueueSweep
 from coordination.transactions.recovery import orphans, retention_loop, sweeper
 from coordination.transactions.stores.backends import store
-from tests.support.connections.pgbouncer import pool
 from tests.support.databases import WITH_LEDGERS
 from tests.support.management.sweep_loops import sweeping
 from tests.support.queues import outbox
@@ -30,8 +29,6 @@ from tests.support.threads import at_once
 from tests.support.transactions import broker, ledger
 from tests.support.transactions.recovery import PAST, begun
 from tests.support.waiting import until
-
-__all__ = ["pool"]
 
 pytestmark = WITH_LEDGERS
 

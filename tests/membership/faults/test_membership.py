@@ -19,12 +19,10 @@ from coordination.membership.api import Membership
 from coordination.membership.client.heartbeat_thread import heartbeat_thread
 from coordination.membership.ring import Ring
 from coordination.membership.stores.redis.store import RedisMemberStore
-from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.connections.own_zookeeper import OwnZooKeeper, own_zookeeper
+from tests.support.connections.own_redis import OwnRedis
+from tests.support.connections.own_zookeeper import OwnZooKeeper
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.waiting import pass_time, until
-
-__all__ = ["own_redis", "own_zookeeper"]
 
 LEASE_S = 3
 

@@ -9,15 +9,10 @@ from coordination.security.audit.permissions import PERMISSIONS
 from tests.support.formats.old_site import (
     START,
     Release,
-    bare_project,
     has_format_10,
     manage,
-    old_project,
     sql,
 )
-from tests.support.setups.fixtures import migrated, project
-
-__all__ = ["bare_project", "migrated", "old_project", "project"]
 
 pytestmark = pytest.mark.slow
 

@@ -12,16 +12,11 @@ from tests.support.formats.old_site import (
     BEFORE_FORMAT_10,
     START,
     Release,
-    bare_project,
     has_format_10,
     manage,
-    old_project,
     sql,
 )
-from tests.support.setups.fixtures import migrated, project
 from tests.support.waiting import until
-
-__all__ = ["bare_project", "migrated", "old_project", "project"]
 
 pytestmark = pytest.mark.slow
 

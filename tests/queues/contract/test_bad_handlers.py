@@ -21,11 +21,8 @@ from tests.support.process_trees import assert_all_exit
 from tests.support.queues import agents
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import DEADLINE_S, one
-from tests.support.queues.effects import effects
 from tests.support.queues.stores import SQLITE
 from tests.support.waiting import hold_gil, pass_time, until
-
-__all__ = ["effects"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

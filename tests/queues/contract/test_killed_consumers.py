@@ -4,11 +4,8 @@ import pytest
 
 from tests.support.databases import ALIASES
 from tests.support.queues.consumer_thread import running
-from tests.support.queues.effects import effects
-from tests.support.transactions.crashes.outages import die_at
 from tests.support.waiting import until
 
-__all__ = ["die_at", "effects"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 

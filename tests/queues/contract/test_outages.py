@@ -14,10 +14,8 @@ from tests.support.connections.database_outage import database_outage
 from tests.support.databases import ALIASES
 from tests.support.logged_errors import logged_errors
 from tests.support.queues.consumer_thread import running
-from tests.support.queues.effects import Effects, effects
+from tests.support.queues.effects import Effects
 from tests.support.waiting import DEADLINE_S, pass_time, until
-
-__all__ = ["effects"]
 
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 on_redis = pytest.mark.parametrize("using", ["redis"], indirect=True)

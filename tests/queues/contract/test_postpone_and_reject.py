@@ -13,10 +13,7 @@ from tests.support.databases import ALIASES
 from tests.support.logged_errors import logged_errors
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import one
-from tests.support.queues.effects import effects
 from tests.support.waiting import until
-
-__all__ = ["effects"]
 
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 

@@ -26,16 +26,13 @@ from tests.support.queues.observation import (
     an_auditor,
     an_importer,
     an_observer,
-    database_only,
     observe_and_audit,
     only,
     record,
-    sqlite_only,
 )
-from tests.support.queues.stores import sqlite_queues
 from tests.support.waiting import pass_time
 
-__all__ = ["_django_db_helper", "database_only", "sqlite_only", "sqlite_queues"]
+__all__ = ["_django_db_helper"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 

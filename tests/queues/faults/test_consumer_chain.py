@@ -15,16 +15,7 @@ from coordination.queues.outbox import relay
 from coordination.queues.outbox.tables import OutboxMessage
 from tests.support.databases import ALIASES
 from tests.support.queues import agents
-from tests.support.queues.effects import effects
-from tests.support.queues.stores import (
-    postgresql_queues,
-    rabbitmq_queues,
-    redis_queues,
-    sqlite_queues,
-)
 from tests.support.waiting import pass_time, until
-
-__all__ = ["effects", "postgresql_queues", "rabbitmq_queues", "redis_queues", "sqlite_queues"]
 
 pytestmark = [
     pytest.mark.slow,

@@ -25,10 +25,8 @@ from tests.support.queues.agents import (
     start,
 )
 from tests.support.queues.consumption import balanced, one
-from tests.support.queues.stores import SQLITE, postgresql_queues, sqlite_queues
+from tests.support.queues.stores import SQLITE
 from tests.support.waiting import pass_time
-
-__all__ = ["postgresql_queues", "sqlite_queues"]
 
 pytestmark = [
     pytest.mark.slow,

@@ -8,11 +8,9 @@ from django.db import connections
 
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import balanced, drained
-from tests.support.queues.postgresql_sessions import connect, publish
-from tests.support.queues.postgresql_store import store, warm
+from tests.support.queues.postgresql_sessions import publish
+from tests.support.queues.postgresql_store import warm
 from tests.support.transactions.ledger import execute
-
-__all__ = ["connect", "store"]
 
 
 @pytest.mark.django_db(transaction=True, databases=ALIASES)

@@ -16,7 +16,7 @@ from pytest_django import Settings
 from coordination import queue
 from coordination.exceptions import CoordinationError
 from coordination.queues.api import Queue
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.queues.agents import (
     Agent,
     AgentLog,
@@ -29,8 +29,6 @@ from tests.support.queues.agents import (
 )
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.waiting import pass_time, until
-
-__all__ = ["own_redis"]
 
 SECONDS = 6.0
 VISIBILITY_S = 0.5

@@ -17,7 +17,6 @@ from coordination.queues.observe.records import QueueRecord
 from tests.support.admin_forms import submit_confirmation
 from tests.support.connections import frozen_redis
 from tests.support.dashboard.queues import (
-    emptied,
     letter,
     message,
     queue_operator,
@@ -26,8 +25,6 @@ from tests.support.dashboard.queues import (
 )
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
-
-__all__ = ["emptied"]
 
 freeze_redis = frozen_redis.freeze_redis
 

@@ -10,9 +10,6 @@ from coordination.testing.queue_sandbox import sandbox
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import one
 from tests.support.queues.encryption import MARKER, stored_message, use_keys
-from tests.support.transactions.spans import traced
-
-__all__ = ["traced"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -29,14 +29,6 @@ from coordination.queues.operations import BulkRequest, QueueRef
 from tests.support.connections import frozen_redis
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import drained
-from tests.support.queues.stores import (
-    postgresql_queues,
-    rabbitmq_queues,
-    redis_queues,
-    sqlite_queues,
-)
-
-__all__ = ["postgresql_queues", "rabbitmq_queues", "redis_queues", "sqlite_queues"]
 
 freeze_redis = frozen_redis.freeze_redis
 

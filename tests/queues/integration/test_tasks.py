@@ -9,10 +9,8 @@ from pytest_django import Settings
 
 from coordination import queue
 from coordination.queues import tasks
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.queues.consumption import balanced
-
-__all__ = ["own_redis"]
 
 
 @pytest.fixture(autouse=True)

@@ -6,10 +6,7 @@ from http.client import HTTPConnection
 
 import pytest
 
-from tests.support.setups.fixtures import all_stores, migrated, project
 from tests.support.setups.launching import TIMEOUT_S, assert_no_failures
-
-__all__ = ["all_stores", "migrated", "project"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * TIMEOUT_S)]
 

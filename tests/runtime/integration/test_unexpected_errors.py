@@ -14,13 +14,8 @@ from coordination.workers import beat
 from coordination.workers.heartbeats import sender as heartbeat
 from coordination.workers.heartbeats.types import ProcessKind, ProcessStatus
 from tests.support.databases import ALIASES
-from tests.support.django_tasks.task_queues import name
-from tests.support.queues.stores import redis_queues
-from tests.support.runtime.injected_errors import fail_once
 from tests.support.waiting import until
 from tests.support.workers.beats import beating
-
-__all__ = ["fail_once", "name", "redis_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -12,11 +12,8 @@ from coordination.locks.continuations.tables import Continuation
 from coordination.locks.continuations.types import ContinuationState
 from tests.support.databases import WITH_LEDGERS
 from tests.support.locks import continuation_tasks
-from tests.support.security.key_rotation import empty_stores, use_keys
 from tests.support.security.secret_participants import failing
 from tests.support.transactions import broker
-
-__all__ = ["empty_stores", "use_keys"]
 
 pytestmark = WITH_LEDGERS
 

@@ -5,11 +5,10 @@ import pytest
 from coordination.transactions.diagnostics.stuck_transactions import explain_transaction
 from tests.support.databases import ALIASES
 from tests.support.http.peer_projects import KEYS, amounts, begin, far_tables, taken, work_off
-from tests.support.security.key_rotation import use_keys
 from tests.support.transactions import broker
 from tests.support.transactions.recovery import row, sweep
 
-__all__ = ["far_tables", "use_keys"]
+__all__ = ["far_tables"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -16,12 +16,9 @@ from coordination.transactions.stores.tables import Barrier, Branch, Transaction
 from tests.support.databases import WITH_LEDGERS
 from tests.support.http.example_service import called
 from tests.support.http.scripted_service import scripted
-from tests.support.security.key_rotation import use_keys
 from tests.support.security.secret_participants import callback, received
 from tests.support.transactions import broker, ledger
 from tests.support.transactions.recovery import begun, row, sweep, work_off
-
-__all__ = ["use_keys"]
 
 pytestmark = WITH_LEDGERS
 

@@ -28,10 +28,7 @@ from tests.support.databases import WITH_LEDGERS
 from tests.support.logged_errors import logged_errors
 from tests.support.observing.observer_steps import observe_once, run_sql
 from tests.support.queues.consumption import one
-from tests.support.security.key_rotation import empty_stores, use_keys
 from tests.support.security.secret_participants import failing
-
-__all__ = ["empty_stores", "use_keys"]
 
 pytestmark = [*WITH_LEDGERS, pytest.mark.usefixtures("empty_stores")]
 

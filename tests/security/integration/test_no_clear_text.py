@@ -31,17 +31,14 @@ from coordination.queues.outbox.tables import OutboxMessage
 from tests.support.caches.backends import entry
 from tests.support.databases import ALIASES, WITH_LEDGERS
 from tests.support.django_tasks.task_bodies import echo
-from tests.support.django_tasks.task_queues import backend, run_all_tasks
+from tests.support.django_tasks.task_queues import run_all_tasks
 from tests.support.observing.observer_steps import observe_once, run_sql
 from tests.support.queues.consumption import one
-from tests.support.queues.stores import rabbitmq_queues, sqlite_queues
 from tests.support.security import dumps
-from tests.support.security.key_rotation import KEYS, empty_stores, reencrypt, use_keys
+from tests.support.security.key_rotation import KEYS, reencrypt
 from tests.support.security.secret_participants import callback, failing
 from tests.support.stack import WORKER
 from tests.support.transactions import broker
-
-__all__ = ["backend", "empty_stores", "rabbitmq_queues", "sqlite_queues", "use_keys"]
 
 pytestmark = [*WITH_LEDGERS, pytest.mark.slow]
 

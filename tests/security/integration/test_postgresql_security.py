@@ -13,12 +13,10 @@ from coordination.connections.postgresql.listener import subscribe
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
 from coordination.runtime.wakeup import WakeupRegistry
-from tests.support.connections.certificates import MISTAKES, certificates
+from tests.support.connections.certificates import MISTAKES
 from tests.support.connections.deployed_project import connect
 from tests.support.connections.postgresql_pair import pair
 from tests.support.waiting import until
-
-__all__ = ["certificates"]
 
 ALIAS = "secure"
 CLIENTS = """

@@ -13,11 +13,9 @@ from config.servers.rabbitmq import RabbitMQ
 from config.servers.run_folder import RunFolder
 from coordination import queue, registry
 from coordination.exceptions import StoreUnavailable
-from tests.support.connections.certificates import MISTAKES, certificates
+from tests.support.connections.certificates import MISTAKES
 from tests.support.connections.deployed_project import connect
 from tests.support.waiting import until
-
-__all__ = ["certificates"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.timeout(240)]
 

@@ -21,12 +21,10 @@ from coordination.connections.redis.sentinel import client as sentinel_client
 from coordination.exceptions import InvalidArgument, StoreUnavailable
 from coordination.health.doctor import redis as redis_probe
 from coordination.membership import Membership
-from tests.support.connections.certificates import KEY_PASSWORD, MISTAKES, certificates
+from tests.support.connections.certificates import KEY_PASSWORD, MISTAKES
 from tests.support.connections.deployed_project import connect
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.waiting import until
-
-__all__ = ["certificates"]
 
 MANUAL = (Path(__file__).parents[3] / "docs/security/connections.md").read_text()
 PASSWORD = "hunter2"

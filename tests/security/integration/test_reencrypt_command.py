@@ -23,13 +23,11 @@ from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import ALIASES, WITH_LEDGERS
 from tests.support.queues.consumption import drained, one
 from tests.support.security import dumps
-from tests.support.security.key_rotation import empty_stores, reencrypt, use_keys
+from tests.support.security.key_rotation import reencrypt
 from tests.support.security.secret_participants import callback, received
 from tests.support.transactions import ledger
 from tests.support.transactions.recovery import begun, sweep, work_off
 from tests.support.waiting import until
-
-__all__ = ["empty_stores", "use_keys"]
 
 pytestmark = [*WITH_LEDGERS, pytest.mark.usefixtures("empty_stores")]
 

@@ -16,15 +16,12 @@ from coordination.base.celery_api import refusals, relays
 from coordination.locks.continuations.tables import Continuation
 from coordination.security.audit.tables import AuditEntry
 from coordination.transactions.stores.tables import Branch, Transaction
-from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.security.signed_calls import ENCRYPTION, SIGNING, sign
 from tests.support.stack import WORKER, Stack
 from tests.support.transactions import broker
 from tests.support.waiting import until
 from tests.support.workers.apps import temporary_app
-
-__all__ = ["own_redis"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 

@@ -7,10 +7,6 @@ import pytest
 
 from coordination import registry
 from coordination.security import stream_scan
-from tests.support.connections.redis_cluster import clustered, redis_cluster
-from tests.support.security.key_rotation import use_keys
-
-__all__ = ["clustered", "redis_cluster", "use_keys"]
 
 
 @pytest.mark.slow

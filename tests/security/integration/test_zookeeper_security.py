@@ -28,14 +28,13 @@ from coordination.health.checks import check_store_clients, check_store_files
 from coordination.health.doctor import zookeeper_rabbitmq
 from coordination.kernel.settings.zookeeper import ZooKeeperSecurity
 from coordination.membership import Membership
-from tests.support.connections.certificates import MISTAKES, certificates
+from tests.support.connections.certificates import MISTAKES
 from tests.support.connections.own_zookeeper import OwnZooKeeper
 from tests.support.locks.zookeeper_store import close_for_good
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
-__all__ = ["certificates"]
 
 PASSWORD = "hunter2:ä"
 DIGEST = {"USERNAME": "orders", "PASSWORD": PASSWORD}

@@ -5,9 +5,9 @@ With `sample(n, of="using")`, all cases run for n values of that parameter. The 
 on the ids of the cases. It is made among the selected cases, so a case that is named by its id
 runs.
 
-`--tier` divides these tests into `core`, which `make test` runs, and the `rest`. `matrix` has those
-that `.ci/matrix-tests` lists. `ci-rest` is the part of the rest that CI runs besides the matrix: of
-the dashboard's tests, it has only those marked `live_page`.
+`--tier` takes a part of these tests. `make test` runs `core`, and `matrix` has those that
+`.ci/matrix-tests` lists. `ci-rest` has the others, but of the dashboard's only those marked
+`live_page`.
 """
 
 import hashlib
@@ -28,8 +28,8 @@ def pytest_addoption(parser):
     )
     parser.addoption(
         "--tier",
-        choices=["core", "rest", "matrix", "ci-rest"],
-        help="run only the tests of make's target test, test-rest, matrix or test-ci-rest",
+        choices=["core", "matrix", "ci-rest"],
+        help="run only the tests of make's target test, matrix or test-ci-rest",
     )
 
 
@@ -44,7 +44,7 @@ def pytest_collection_modifyitems(config, items):
         rest = everything - core
         matrix = {case for case in everything if listed.has(case, is_core=case in core)}
         ci_rest = set(filter(_runs_in_ci, rest - matrix))
-        tiers = {None: everything, "core": core, "rest": rest, "matrix": matrix, "ci-rest": ci_rest}
+        tiers = {None: everything, "core": core, "matrix": matrix, "ci-rest": ci_rest}
         selected |= tiers[config.option.tier]
     config.hook.pytest_deselected(items=[item for item in items if item not in selected])
     items[:] = [item for item in items if item in selected]

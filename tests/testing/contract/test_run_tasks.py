@@ -30,29 +30,12 @@ from coordination.testing import ConcordTestMixin
 from coordination.testing.queue_sandbox import sandbox
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import long_tasks, policy_tasks
-from tests.support.django_tasks.follow_up_tasks import after, declare
-from tests.support.django_tasks.task_queues import name, summary
-from tests.support.queues.stores import (
-    postgresql_queues,
-    rabbitmq_queues,
-    redis_queues,
-    sqlite_queues,
-)
+from tests.support.django_tasks.task_queues import summary
 from tests.support.testing.case_transactions import as_test_case
 from tests.support.testing.late_broker import redeliver_late
 from tests.support.testing.sandbox_tasks import ascripted, runs, scripted, scripts
 from tests.support.transactions.block.writes import add, list_databases
 from tests.support.transactions.ledger import amount
-
-__all__ = [
-    "after",
-    "declare",
-    "name",
-    "postgresql_queues",
-    "rabbitmq_queues",
-    "redis_queues",
-    "sqlite_queues",
-]
 
 pytestmark = pytest.mark.django_db(databases="__all__", transaction=True)
 

@@ -6,10 +6,7 @@ from coordination import lock, registry
 from coordination.connections.zookeeper.requests import GetChildren
 from coordination.locks.stores.zookeeper.background_jobs import BackgroundJobs
 from coordination.testing.isolation import isolated_servers
-from tests.support.locks.zookeeper_store import root, use
 from tests.support.waiting import BEFORE_EXPIRY_S, DEADLINE_S, until
-
-__all__ = ["root", "use"]
 
 
 def test_lock_that_a_test_left_is_not_renewed_outside_its_namespace(use, root, zookeeper_hosts):

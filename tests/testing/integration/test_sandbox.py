@@ -24,14 +24,11 @@ from coordination import (
 from coordination.exceptions import InvalidArgument, StoreUnavailable, TransactionAborted
 from coordination.testing import ConcordTestMixin
 from coordination.testing.queue_sandbox import sandbox
-from tests.support.connections.own_redis import as_only_store, own_redis
+from tests.support.connections.own_redis import as_only_store
 from tests.support.databases import ALIASES
-from tests.support.queues.stores import rabbitmq_queues
 from tests.support.testing.case_transactions import as_test_case
 from tests.support.testing.late_broker import redeliver_late
 from tests.support.waiting import DEADLINE_S
-
-__all__ = ["own_redis", "rabbitmq_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -17,9 +17,7 @@ from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import WITH_LEDGERS
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.transactions import broker, ledger
-from tests.support.transactions.crashes.outages import die_at, prepared
-
-__all__ = ["die_at"]
+from tests.support.transactions.crashes.outages import prepared
 
 pytestmark = WITH_LEDGERS
 

@@ -17,14 +17,13 @@ from tests.support.transactions.block.writes import (
     elsewhere,
     four_ledgers,
     list_databases,
-    through_coordinator,
     unreachable,
     visible,
 )
 from tests.support.transactions.ledger import ALIASES, amount, execute, prepared
 from tests.support.waiting import until
 
-__all__ = ["four_ledgers", "through_coordinator"]
+__all__ = ["four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 BOTH = ("default", "bank_a")

@@ -11,10 +11,9 @@ from django.db import OperationalError, connections
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.transactions.block import deadlock_check
 from coordination.transactions.stores.tables import Transaction
-from tests.support.django_tasks.task_queues import backend
 from tests.support.queues import agents
 from tests.support.queues.consumption import one
-from tests.support.transactions.block.atomic_jobs import attempt, job_on
+from tests.support.transactions.block.atomic_jobs import attempt
 from tests.support.transactions.block.writes import (
     assert_audited,
     four_ledgers,
@@ -28,7 +27,7 @@ from tests.support.transactions.ledger import execute
 from tests.support.transactions.saga_runs import EXPIRED
 from tests.support.waiting import until
 
-__all__ = ["backend", "four_ledgers", "job_on"]
+__all__ = ["four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 BOTH = ("default", "bank_a")

@@ -13,10 +13,8 @@ from tests.support.transactions.block.writes import (
     PAIRS,
     add,
     assert_audited,
-    block_on,
     four_ledgers,
     recorded,
-    through_coordinator,
     visible,
 )
 from tests.support.transactions.branch_modes import LITE
@@ -30,7 +28,7 @@ from tests.support.transactions.ledger import ALIASES, execute
 from tests.support.transactions.saga_runs import EXPIRED
 from tests.support.waiting import until
 
-__all__ = ["block_on", "four_ledgers", "through_coordinator"]
+__all__ = ["four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 WITH_PARTICIPANT = {

@@ -13,20 +13,18 @@ from coordination.base.observer.poller import Poller
 from coordination.base.observer.polling_loop import run_poller
 from coordination.transactions.recovery import dead_callers, sweeper
 from coordination.transactions.stores.tables import Transaction
-from tests.support.connections.pgbouncer import pool
 from tests.support.transactions.block.writes import (
     PAIRS,
     add,
     four_ledgers,
     on_each_pair,
-    through_coordinator,
     visible,
 )
 from tests.support.transactions.crashes.grid_runner import _come_to, all_ended
 from tests.support.transactions.ledger import ALIASES, execute, prepared
 from tests.support.waiting import until
 
-__all__ = ["four_ledgers", "pool", "through_coordinator"]
+__all__ = ["four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 AGED = "UPDATE concord_transaction SET created_at = created_at - interval '2 seconds'"

@@ -13,7 +13,6 @@ from coordination import StoreUnavailable, TransactionAborted, counter, queue
 from coordination.connections.django_db import held_session
 from coordination.transactions.block import decided_commit, visibility
 from coordination.transactions.deciding import healing
-from tests.support.connections.pgbouncer import pool
 from tests.support.deadlines import within
 from tests.support.transactions.block.callers import (
     DECIDED,
@@ -37,7 +36,7 @@ from tests.support.transactions.crashes.outages import out_of_reach
 from tests.support.transactions.ledger import ALIASES, amount, execute, prepared
 from tests.support.waiting import pass_time, until
 
-__all__ = ["four_ledgers", "pool"]
+__all__ = ["four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 BOTH = ("default", "bank_a")

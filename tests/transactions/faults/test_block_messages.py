@@ -16,15 +16,7 @@ from coordination.transactions.core.types import Outcome
 from coordination.transactions.execution import worker
 from coordination.transactions.recovery import orphans
 from coordination.transactions.stores.tables import Transaction
-from tests.support.connections.plain_postgresql import plain_queues, plain_server
-from tests.support.consensus.fixtures import (
-    _quorum_servers,
-    elect,
-    redis_quorum,
-    servers_of_quorum,
-)
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend
 from tests.support.queues.consumption import drained
 from tests.support.transactions import broker
 from tests.support.transactions.block.callers import DECIDED, at_step
@@ -33,30 +25,16 @@ from tests.support.transactions.block.writes import (
     assert_audited,
     four_ledgers,
     list_databases,
-    through_coordinator,
     visible,
 )
 from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.crashes.grid_runner import _start, all_ended
-from tests.support.transactions.crashes.outages import coordinator_closed, die_at, out_of_reach
+from tests.support.transactions.crashes.outages import coordinator_closed, out_of_reach
 from tests.support.transactions.ledger import execute, prepared
-from tests.support.transactions.orphans import without_foreign_holds
 from tests.support.transactions.saga_runs import EXPIRED
 from tests.support.waiting import until
 
-__all__ = [
-    "_quorum_servers",
-    "backend",
-    "die_at",
-    "elect",
-    "four_ledgers",
-    "plain_queues",
-    "plain_server",
-    "redis_quorum",
-    "servers_of_quorum",
-    "through_coordinator",
-    "without_foreign_holds",
-]
+__all__ = ["four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 BANKS = ("bank_a", "bank_b")

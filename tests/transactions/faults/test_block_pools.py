@@ -13,7 +13,6 @@ from coordination import distributed_atomic
 from coordination.connections.django_db import early_connections
 from coordination.transactions.block import pool_order
 from coordination.transactions.core import pool_order as rules
-from tests.support.connections.pgbouncer import pool
 from tests.support.transactions.block.writes import (
     add,
     closing,
@@ -25,7 +24,7 @@ from tests.support.transactions.block.writes import (
 )
 from tests.support.transactions.ledger import ALIASES, amount, execute, move
 
-__all__ = ["four_ledgers", "pool"]
+__all__ = ["four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 BOTH = ("default", "bank_a")

@@ -19,15 +19,13 @@ from coordination import CoordinationError, NotSupportedByStore, distributed_ato
 from coordination.connections.shared_connections import close_idle
 from coordination.queues.outbox import relay
 from tests.support.connections.postgresql_pair import pair
-from tests.support.django_tasks.task_queues import backend
 from tests.support.queues.consumption import one
 from tests.support.runtime.forked_child import fork
-from tests.support.transactions.block.atomic_jobs import attempt, job_on
+from tests.support.transactions.block.atomic_jobs import attempt
 from tests.support.transactions.block.callers import DECIDED, at_step
 from tests.support.transactions.block.writes import (
     add,
     assert_audited,
-    block_on,
     committing_in_order,
     four_ledgers,
     list_databases,
@@ -36,12 +34,12 @@ from tests.support.transactions.block.writes import (
 )
 from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.crashes.grid_runner import all_ended, crash_postgresql
-from tests.support.transactions.crashes.outages import die_at, out_of_reach
+from tests.support.transactions.crashes.outages import out_of_reach
 from tests.support.transactions.ledger import execute, prepared
 from tests.support.transactions.saga_runs import EXPIRED
 from tests.support.waiting import pass_time, until
 
-__all__ = ["backend", "block_on", "die_at", "four_ledgers", "job_on"]
+__all__ = ["four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 FAR = "far"

@@ -27,9 +27,6 @@ from tests.support.consensus.fixtures import (
 )
 from tests.support.consensus.fixtures import (
     RedisQuorumServers,
-    _quorum_servers,
-    elect,
-    servers_of_quorum,
 )
 from tests.support.databases import ALIASES
 from tests.support.http.example_service import (
@@ -37,7 +34,7 @@ from tests.support.http.example_service import (
     routed_service,
     started_service,
 )
-from tests.support.locks.zookeeper_ensemble import Ensemble, _servers, ensemble
+from tests.support.locks.zookeeper_ensemble import Ensemble
 from tests.support.transactions import broker
 from tests.support.transactions.crashes import grid
 from tests.support.transactions.crashes.grid import Death
@@ -56,15 +53,7 @@ from tests.support.transactions.ledger import execute, prepared
 from tests.support.transactions.payments.provider import CHARGED, REFUNDED, running_provider
 from tests.support.transactions.saga_runs import EXPIRED
 
-__all__ = [
-    "_quorum_servers",
-    "_servers",
-    "elect",
-    "ensemble",
-    "routed_service",
-    "servers_of_quorum",
-    "started_service",
-]
+__all__ = ["routed_service", "started_service"]
 
 SOAKS = "SOAK_MINUTES" in os.environ
 pytestmark = [

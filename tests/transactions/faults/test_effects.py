@@ -16,12 +16,6 @@ from coordination.transactions.execution import worker
 from coordination.transactions.recovery import sweeper
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import ALIASES
-from tests.support.queues.stores import (
-    postgresql_queues,
-    rabbitmq_queues,
-    redis_queues,
-    sqlite_queues,
-)
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.transactions import broker
 from tests.support.transactions.effects import (
@@ -34,8 +28,6 @@ from tests.support.transactions.effects import (
 )
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
-
-__all__ = ["postgresql_queues", "rabbitmq_queues", "redis_queues", "sqlite_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

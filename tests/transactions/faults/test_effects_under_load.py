@@ -19,18 +19,10 @@ from coordination.transactions.recovery import orphans, sweeper
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import ALIASES
 from tests.support.locks.lock_agents import Agent, AgentLog, start
-from tests.support.queues.stores import (
-    postgresql_queues,
-    rabbitmq_queues,
-    redis_queues,
-    sqlite_queues,
-)
 from tests.support.transactions import broker
 from tests.support.transactions.effects import Added, Effect, Published
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
-
-__all__ = ["postgresql_queues", "rabbitmq_queues", "redis_queues", "sqlite_queues"]
 
 pytestmark = [
     pytest.mark.slow,

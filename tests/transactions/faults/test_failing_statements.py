@@ -7,18 +7,10 @@ import sys
 import pytest
 from django.conf import settings
 
-from tests.support.consensus.fixtures import (
-    _quorum_servers,
-    elect,
-    redis_quorum,
-    servers_of_quorum,
-)
 from tests.support.databases import ALIASES
 from tests.support.transactions import broker, ledger
 from tests.support.transactions.crashes.statement_proxy import ERROR, ERROR_TEXT, KINDS, OUTAGE
 from tests.support.transactions.crashes.transaction_forms import FORMS
-
-__all__ = ["_quorum_servers", "elect", "redis_quorum", "servers_of_quorum"]
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),

@@ -21,27 +21,13 @@ from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.consensus.fixtures import (
     BOOTSTRAP_MS,
     RedisQuorumServers,
-    _quorum_servers,
-    elect,
-    redis_quorum,
-    servers_of_quorum,
 )
 from tests.support.databases import WITH_LEDGERS
 from tests.support.management.sweep_loops import sweeping
 from tests.support.transactions import ledger
-from tests.support.transactions.crashes.outages import coordinator_closed, die_at, prepared
-from tests.support.transactions.orphans import without_foreign_holds
+from tests.support.transactions.crashes.outages import coordinator_closed, prepared
 from tests.support.transactions.registers import EXPIRED, amounts, row, sweep_and_work
 from tests.support.waiting import until
-
-__all__ = [
-    "_quorum_servers",
-    "die_at",
-    "elect",
-    "redis_quorum",
-    "servers_of_quorum",
-    "without_foreign_holds",
-]
 
 pytestmark = [*WITH_LEDGERS, pytest.mark.usefixtures("redis_quorum", "without_foreign_holds")]
 

@@ -20,15 +20,13 @@ from coordination.transactions.participants import breakers
 from coordination.transactions.recovery import sweeper
 from coordination.transactions.stores.tables import Transaction
 from tests.support.databases import ALIASES
-from tests.support.locks.zookeeper_ensemble import Ensemble, _servers, ensemble
+from tests.support.locks.zookeeper_ensemble import Ensemble
 from tests.support.threads import disconnected
 from tests.support.transactions import broker, saga_steps
 from tests.support.transactions.ledger import execute, prepared
 from tests.support.transactions.saga_runs import DUE, work_off
 from tests.support.transactions.saga_steps import hooks
 from tests.support.waiting import until
-
-__all__ = ["_servers", "ensemble"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -7,18 +7,10 @@ import pytest
 from coordination import distributed_transaction
 from coordination.transactions.recovery import orphans
 from coordination.transactions.stores.tables import Barrier, Branch, Transaction
-from tests.support.consensus.fixtures import (
-    _quorum_servers,
-    elect,
-    redis_quorum,
-    servers_of_quorum,
-)
 from tests.support.databases import WITH_LEDGERS
 from tests.support.transactions import ledger
-from tests.support.transactions.crashes.outages import coordinator_closed, die_at, prepared
+from tests.support.transactions.crashes.outages import coordinator_closed, prepared
 from tests.support.transactions.registers import EXPIRED, amounts, sweep_and_work
-
-__all__ = ["_quorum_servers", "die_at", "elect", "redis_quorum", "servers_of_quorum"]
 
 pytestmark = WITH_LEDGERS
 

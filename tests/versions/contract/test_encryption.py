@@ -10,12 +10,9 @@ from coordination.security import redis_scan
 from coordination.versions import reencryption
 from coordination.versions.core.types import VALUE_BYTES_MAX
 from coordination.versions.stores.backends import version_store
-from tests.support.caches.encryption_keys import MARKER, UseKeys, scan_all, use_keys
-from tests.support.connections.own_redis import own_redis
+from tests.support.caches.encryption_keys import MARKER, UseKeys, scan_all
 from tests.support.guarded.optimistic_values import read, write, write_elsewhere
 from tests.support.threads import at_once
-
-__all__ = ["own_redis", "use_keys"]
 
 
 @pytest.fixture

@@ -13,10 +13,7 @@ from coordination.exceptions import ConflictError
 from coordination.transactions.core.types import Mode, Outcome, Vote
 from tests.support.guarded.models import Document, Letter
 from tests.support.runtime.forked_child import fork, succeeded
-from tests.support.transactions.block.writes import block_on
 from tests.support.transactions.branch_modes import XA, execute
-
-__all__ = ["block_on"]
 
 on_postgresql_alone = pytest.mark.parametrize("using", ["default"], indirect=True)
 

@@ -13,7 +13,7 @@ from coordination import counter, lock
 from coordination.connections.django_db import guard_scopes
 from coordination.workers import beat
 from coordination.workers.beat import SharedScheduler
-from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis, unresponsive
+from tests.support.connections.own_redis import OwnRedis, as_only_store, unresponsive
 from tests.support.examples.bank_worker import running
 from tests.support.locks.guarded_rows import lose, rows, write
 from tests.support.transactions import broker
@@ -22,7 +22,6 @@ from tests.support.workers.beats import NAME, QUEUE, beating
 
 pytestmark = pytest.mark.slow
 
-__all__ = ["own_redis"]
 
 Begin = Callable[[float], SharedScheduler]
 BEAT = ("-m", "celery", "--quiet", "--app", "tests.support.workers.beats", "beat", "--pidfile=")

@@ -13,15 +13,12 @@ from coordination.health.checks.libraries import (
     check_broker_client,
 )
 from coordination.workers.beat import SharedScheduler
-from tests.support.connections.own_redis import own_redis
 from tests.support.dashboard.workers import known
 from tests.support.databases import ALIASES
 from tests.support.locks import continuation_tasks
 from tests.support.partitions.network import Network
 from tests.support.stack import Stack
 from tests.support.waiting import until
-
-__all__ = ["own_redis"]
 
 SHARED = "coordination.workers.beat.SharedScheduler"
 WORKER = (

@@ -18,13 +18,11 @@ from coordination.locks.continuations.tables import Continuation
 from coordination.queues.bulk import runner
 from coordination.queues.bulk.tables import QueueSweep
 from coordination.workers.beat import SharedScheduler
-from tests.support.connections.own_redis import as_only_store, own_redis
+from tests.support.connections.own_redis import as_only_store
 from tests.support.databases import ALIASES
 from tests.support.setups.launching import new_database
 from tests.support.transactions import broker
 from tests.support.workers.beats import NAME, QUEUE, beating
-
-__all__ = ["own_redis"]
 
 ROOT = Path(__file__).resolve().parents[3]
 NEW_YORK = "America/New_York"

@@ -13,14 +13,11 @@ from coordination.connections.celery import broker as celery_broker
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
 from coordination.runtime import clock, deadlines
 from coordination.runtime.threads import paused
-from tests.support.connections.own_redis import own_redis
 from tests.support.deadlines import SHORT_S
 from tests.support.partitions.network import Network
-from tests.support.queues.rabbitmq_store import node
 from tests.support.waiting import until
 from tests.support.workers.apps import temporary_app
 
-__all__ = ["node", "own_redis"]
 on_rabbitmq = pytest.mark.parametrize("url", ["rabbitmq"], indirect=True)
 
 

@@ -7,9 +7,6 @@ import pytest
 from coordination.runtime import clock, retry
 from coordination.workers.heartbeats.sender import INTERVAL_S, ProcessHeartbeat
 from coordination.workers.heartbeats.types import ProcessKind, ProcessStatus
-from tests.support.connections.own_redis import own, own_redis
-
-__all__ = ["own", "own_redis"]
 
 
 @pytest.mark.slow

@@ -11,13 +11,11 @@ from coordination.health.types import Cause
 from coordination.workers.heartbeats.stores import postgresql
 from coordination.workers.heartbeats.types import ProcessKind
 from coordination.workers.supervisor.roles import Role
-from tests.support.connections.pgbouncer import pool
 from tests.support.dashboard.users import signed_in, viewer
 from tests.support.dashboard.workers import known, tell
 from tests.support.databases import ALIASES
 from tests.support.health import observer_reported
 
-__all__ = ["pool"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 

@@ -9,15 +9,12 @@ from urllib.parse import urlsplit
 import pytest
 
 from coordination import queue
-from tests.support.connections.own_redis import own_redis
 from tests.support.deadlines import within
 from tests.support.partitions.network import Network
 from tests.support.queues.consumer_thread import running
-from tests.support.queues.rabbitmq_store import configured, node
 from tests.support.stack import COMMANDS
 from tests.support.waiting import until
 
-__all__ = ["configured", "node", "own_redis"]
 pytestmark = [pytest.mark.alone, pytest.mark.soak]
 
 ROOT = Path(__file__).resolve().parents[3]

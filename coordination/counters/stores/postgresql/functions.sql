@@ -29,7 +29,7 @@
 -- Shard 0 has the saved bounds. p_limits is the caller's initial, lowest and highest value, and
 -- then the `BoundUse` of each bound (../../core/bounds.py).
 --
--- History is read with concord_recent_counter_events, in observing/storage/functions.sql.
+-- History is read with concord_recent_counter_events, in base/observer/storage/functions.sql.
 
 
 -- Add to a counter that the caller declares with one shard. The arguments and the results are those

@@ -7,9 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.connections.mariadb import DRIVER, mariadb
-
-__all__ = ["mariadb"]
+from tests.support.connections.mariadb import DRIVER
 
 ROOT = Path(__file__).resolve().parents[4]
 

@@ -8,10 +8,8 @@ from coordination import counter, lock, queue
 from coordination.base.observer.records import Verdict, Violation
 from coordination.counters.observe.records import CounterRecord
 from coordination.locks.observe.records import LockRecord
-from tests.support.observing.event_cap import dropped, event_cap, skip_ids
+from tests.support.observing.event_cap import dropped, skip_ids
 from tests.support.observing.observer_steps import observe_once, run_sql
-
-__all__ = ["event_cap"]
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("event_cap")]
 

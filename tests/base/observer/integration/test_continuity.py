@@ -25,14 +25,11 @@ from coordination.counters.stores.zookeeper import events as zookeeper_events
 from coordination.counters.stores.zookeeper import store as zookeeper_counters
 from coordination.exceptions import OutcomeUnknown
 from coordination.management.marked_stores import marked_stores
-from tests.support.connections.own_redis import OwnRedis, as_only_store, own, own_redis
-from tests.support.connections.redis_cluster import clustered, redis_cluster
-from tests.support.connections.redis_sentinel import replica
+from tests.support.connections.own_redis import OwnRedis, as_only_store, own
 from tests.support.counters.counter_observing import an_importer
-from tests.support.counters.counter_stores import sqlite_counters
 from tests.support.waiting import until
 
-__all__ = ["clustered", "own", "own_redis", "redis_cluster", "replica", "sqlite_counters"]
+__all__ = ["own"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -11,10 +11,8 @@ from django.db import connection, transaction
 from coordination import counter
 from coordination.counters.stores.postgresql import store as counter_store
 from coordination.transactions.branches import session_state
-from tests.support.observing.event_cap import EVENTS_KEPT, dropped, event_cap, skip_ids
+from tests.support.observing.event_cap import EVENTS_KEPT, dropped, skip_ids
 from tests.support.transactions.ledger import execute
-
-__all__ = ["event_cap"]
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("event_cap")]
 

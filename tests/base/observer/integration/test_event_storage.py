@@ -28,13 +28,13 @@ from coordination.kernel.timestamps import to_us
 from coordination.locks.observe.pruner import LockPruner
 from coordination.locks.observe.replay import replay_lock_history
 from coordination.locks.observe.writer import LockProjection
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.locks.observers import audit, kinds, observe, own, record, records, use
 from tests.support.locks.store_requests import held
 from tests.support.observing.event_lists import event_lists
 from tests.support.observing.observer_steps import observer_of, run_sql
 
-__all__ = ["own", "own_redis"]
+__all__ = ["own"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -26,11 +26,9 @@ from coordination.management.subcommands.observe import _make_loops
 from coordination.queues.observe import auditor as queue_auditor
 from coordination.queues.observe import poll_schedule
 from coordination.transactions.deciding import importing
-from tests.support.connections.own_redis import as_only_store, own_redis
+from tests.support.connections.own_redis import as_only_store
 from tests.support.observing.observer_steps import run_sql
 from tests.support.waiting import until
-
-__all__ = ["own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -25,10 +25,8 @@ from tests.support.databases import WITH_LEDGERS
 from tests.support.observing.observer_steps import committer_of, observe_once
 from tests.support.observing.observing import a_feed, an_observer, move, read_feed, seqs
 from tests.support.transactions import ledger
-from tests.support.transactions.crashes.outages import DieAt, die_at
+from tests.support.transactions.crashes.outages import DieAt
 from tests.support.waiting import until
-
-__all__ = ["die_at"]
 
 pytestmark = WITH_LEDGERS
 

@@ -19,7 +19,7 @@ from coordination.locks.observe.importer import LockImporter
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import event_sources
 from coordination.management.subcommands.observe import _make_loops
-from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
+from tests.support.connections.own_redis import OwnRedis, as_only_store
 from tests.support.locks.observers import audit, kinds, observe, records, use
 from tests.support.observing.observer_steps import (
     committer_of,
@@ -28,9 +28,7 @@ from tests.support.observing.observer_steps import (
     whole_share,
 )
 from tests.support.observing.observing import read_feed
-from tests.support.transactions.crashes.outages import DieAt, die_at
-
-__all__ = ["die_at", "own_redis"]
+from tests.support.transactions.crashes.outages import DieAt
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -22,12 +22,10 @@ from coordination.health.doctor import redis as doctor
 from coordination.health.rules.server_problems import _describe_store
 from coordination.locks.stores.redis.events import STREAM_KEYS as LOCK_STREAMS
 from coordination.management import trimmed_streams
-from tests.support.connections.own_redis import own_redis
-from tests.support.connections.redis_cluster import clustered, redis_cluster
 from tests.support.counters.counter_observing import an_importer, own, record
 from tests.support.waiting import pass_time
 
-__all__ = ["clustered", "own", "own_redis", "redis_cluster"]
+__all__ = ["own"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -18,9 +18,6 @@ from coordination.health.doctor import zookeeper_rabbitmq
 from coordination.membership.core.types import Member
 from coordination.membership.stores.zookeeper.store import ZooKeeperMemberStore
 from tests.support.connections.own_zookeeper import OwnZooKeeper
-from tests.support.locks.zookeeper_store import root, use
-
-__all__ = ["root", "use"]
 
 DEADLINE_S = 600
 """A denial that is retried until this deadline outlasts the time limit of the test."""

@@ -12,10 +12,8 @@ from coordination.membership.stores.backends import member_store
 from coordination.runtime import clock, deadlines
 from tests.support.connections.own_zookeeper import OwnZooKeeper
 from tests.support.deadlines import within
-from tests.support.locks.zookeeper_store import frozen, root, use
+from tests.support.locks.zookeeper_store import frozen
 from tests.support.waiting import pass_time, until
-
-__all__ = ["root", "use"]
 
 GRANTED_S = 6
 

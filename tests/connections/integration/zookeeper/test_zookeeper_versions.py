@@ -22,11 +22,10 @@ from coordination.counters.stores.zookeeper.store import ZooKeeperCounterStore
 from coordination.locks.core.types import Resource, ResourceKind
 from coordination.locks.stores.zookeeper.paths import LockPaths
 from tests.support.connections.own_zookeeper import OwnZooKeeper
-from tests.support.locks.zookeeper_store import close_for_good, use
+from tests.support.locks.zookeeper_store import close_for_good
 
 pytestmark = pytest.mark.slow
 
-__all__ = ["use"]
 
 VERSIONS = (2**31 - 2, -3)
 OLD_LOCK = LockPaths("/old").name(Resource(ResourceKind.LOCK, "busy"))

@@ -4,10 +4,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.support.deadlines import within
-from tests.support.make_up import up
 from tests.support.waiting import until
-
-__all__ = ["up"]
 
 pytestmark = [pytest.mark.soak, pytest.mark.alone, pytest.mark.timeout(400)]
 

@@ -12,9 +12,6 @@ from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.shown_tasks import resize_photo, send_code
 from tests.support.dashboard.task_results import task_operator
 from tests.support.django_tasks.follow_up_tasks import finish
-from tests.support.django_tasks.task_queues import backend, name, worker
-
-__all__ = ["backend", "name", "worker"]
 
 pytestmark = MARKS
 

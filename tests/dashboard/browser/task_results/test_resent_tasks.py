@@ -9,12 +9,11 @@ from coordination import conf
 from coordination.celery_outbox.tables import CeleryBroker
 from coordination.health import broker_losses
 from coordination.health.records import Incident
-from tests.support.celery_rows import celery_outbox, store_messages
+from tests.support.celery_rows import store_messages
 from tests.support.dashboard.browser import looks
 from tests.support.dashboard.browser.pages import MARKS
 from tests.support.dashboard.task_results import task_operator
 
-__all__ = ["celery_outbox"]
 pytestmark = MARKS
 
 

@@ -10,9 +10,6 @@ from tests.support.dashboard.browser import looks
 from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.shown_tasks import import_catalog
 from tests.support.dashboard.task_results import store_tasks, task_operator
-from tests.support.django_tasks.task_queues import backend, name, worker
-
-__all__ = ["backend", "name", "worker"]
 
 pytestmark = MARKS
 

@@ -14,9 +14,7 @@ from tests.support.dashboard.browser import looks
 from tests.support.dashboard.browser.pages import MARKS
 from tests.support.dashboard.task_results import cancelled, scheduled, task_operator
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend, name, run_all_tasks
-
-__all__ = ["backend", "name"]
+from tests.support.django_tasks.task_queues import run_all_tasks
 
 pytestmark = MARKS
 

@@ -12,10 +12,6 @@ from tests.support.dashboard.browser import looks
 from tests.support.dashboard.browser.pages import MARKS
 from tests.support.dashboard.task_results import every_status
 from tests.support.dashboard.users import viewer
-from tests.support.django_tasks.task_queues import backend, database, name
-from tests.support.queues.stores import postgresql_queues
-
-__all__ = ["backend", "database", "name", "postgresql_queues"]
 
 pytestmark = MARKS
 

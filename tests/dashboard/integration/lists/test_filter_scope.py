@@ -13,10 +13,6 @@ from tests.support.dashboard import counters, locks, queues, transactions
 from tests.support.dashboard.task_results import scheduled, store_tasks
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
-from tests.support.django_tasks.task_queues import backend, database, either, name
-from tests.support.queues.stores import postgresql_queues, sqlite_queues
-
-__all__ = ["backend", "database", "either", "name", "postgresql_queues", "sqlite_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

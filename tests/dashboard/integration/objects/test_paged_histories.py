@@ -8,15 +8,13 @@ from coordination.locks.observe.records import LockRefusal
 from dashboard.counters import queries as counter_queries
 from dashboard.event_log import queries as event_queries
 from tests.support.audit_log import WHO
-from tests.support.celery_rows import celery_outbox, store_messages
+from tests.support.celery_rows import store_messages
 from tests.support.dashboard import counters, locks
 from tests.support.dashboard.trails import history_pages
 from tests.support.dashboard.transactions import Story, observe
 from tests.support.dashboard.users import signed_in, viewer
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import run_sql
-
-__all__ = ["celery_outbox"]
 
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 

@@ -33,7 +33,7 @@ from coordination.security.audit.api import intervention, record_refusal
 from coordination.transactions.operations import retry_now
 from dashboard.format.links import message_url, queue_url
 from tests.support.audit_log import WHO, outcomes, pausing
-from tests.support.celery_rows import celery_outbox, store_messages
+from tests.support.celery_rows import store_messages
 from tests.support.dashboard import counters, locks
 from tests.support.dashboard.aging import NAME, create_site
 from tests.support.dashboard.interventions import interventions
@@ -43,11 +43,7 @@ from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.follow_up_tasks import sweep
-from tests.support.django_tasks.task_queues import backend, database, name
 from tests.support.observing.observer_steps import observe_once
-from tests.support.queues.stores import postgresql_queues
-
-__all__ = ["backend", "celery_outbox", "database", "name", "postgresql_queues"]
 
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 REASON = "the campaign was <stopped>"

@@ -13,12 +13,8 @@ from dashboard.overview.work_panels import commit_panel
 from tests.support.dashboard import queues
 from tests.support.dashboard.task_results import store_tasks
 from tests.support.databases import ALIASES
-from tests.support.django_tasks.task_queues import backend, database, name
 from tests.support.health import all_processes_running
-from tests.support.queues.stores import postgresql_queues
 from tests.support.transactions.ending_counts import a_count
-
-__all__ = ["backend", "database", "name", "postgresql_queues"]
 
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES)]
 

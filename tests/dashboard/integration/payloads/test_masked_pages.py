@@ -21,11 +21,7 @@ from tests.support.dashboard.users import make_user, session_of, signed_in, view
 from tests.support.dashboard.websocket import tab
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend, database, name, run_all_tasks
-from tests.support.queues.stores import postgresql_queues
-from tests.support.transactions.spans import traced
-
-__all__ = ["backend", "database", "name", "postgresql_queues", "traced"]
+from tests.support.django_tasks.task_queues import run_all_tasks
 
 web, settled = users.web, users.settled
 

@@ -20,11 +20,9 @@ from tests.support.dashboard.secret_scene import crawl
 from tests.support.dashboard.task_results import store_tasks
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import WITH_LEDGERS
-from tests.support.django_tasks.task_queues import backend, database, name, run_all_tasks
+from tests.support.django_tasks.task_queues import run_all_tasks
 from tests.support.queues.consumption import one
-from tests.support.queues.stores import postgresql_queues
 
-__all__ = ["backend", "database", "name", "postgresql_queues"]
 pytestmark = [*WITH_LEDGERS, pytest.mark.core]
 
 SECRET = "plum" + secrets.token_hex(6)

@@ -8,10 +8,6 @@ from tests.support.dashboard.secret_scene import PAYLOAD, SECRET, send_secret
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend, database, name
-from tests.support.queues.stores import postgresql_queues
-
-__all__ = ["backend", "database", "name", "postgresql_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -9,11 +9,8 @@ from tests.support.dashboard import queues
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend, database, name, run_all_tasks
+from tests.support.django_tasks.task_queues import run_all_tasks
 from tests.support.queues.encryption import use_keys
-from tests.support.queues.stores import postgresql_queues
-
-__all__ = ["backend", "database", "name", "postgresql_queues"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 

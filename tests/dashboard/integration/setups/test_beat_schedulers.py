@@ -9,12 +9,10 @@ from django.db import connection
 
 from coordination.workers.beat_reports.repository import read_beats
 from tests.support.beat_records import age_records
-from tests.support.dashboard.screens import ada
 from tests.support.databases import ALIASES
 from tests.support.supervisor.projects import UserProject, in_background
 from tests.support.waiting import until
 
-__all__ = ["ada"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 
 # The entry lacks its task's argument, so each send fails, until the test creates the file `remove`.

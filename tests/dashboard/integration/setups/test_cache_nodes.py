@@ -5,13 +5,11 @@ import pytest
 from coordination.base.observer.tables import Event
 from coordination.caches.backends.write_migrate import WriteMigrateCache
 from coordination.caches.observe.records import CacheRecord
-from tests.support.caches.audit import sessions
-from tests.support.dashboard.screens import ada, results
+from tests.support.dashboard.screens import results
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import observe_once
 from tests.support.waiting import until
 
-__all__ = ["ada", "sessions"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 
 PAGE = "/caches/sessions/"

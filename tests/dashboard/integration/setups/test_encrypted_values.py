@@ -8,15 +8,14 @@ from django.db import transaction
 from coordination import queue
 from coordination.health.probes import value_locations
 from dashboard.format.links import message_url, queue_url
-from tests.support.celery_outbox.in_process import shop, states, sweep
-from tests.support.dashboard.screens import REASON, ada
+from tests.support.celery_outbox.in_process import states, sweep
+from tests.support.dashboard.screens import REASON
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import observe_once
 from tests.support.queues.encryption import use_keys
 from tests.support.security import dumps
 from tests.support.waiting import until
 
-__all__ = ["ada", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 
 # Random, so that no traceback shows them as source code.

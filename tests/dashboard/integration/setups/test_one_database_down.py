@@ -5,15 +5,14 @@ from contextlib import contextmanager
 import pytest
 from django.db import connections
 
-from tests.support.celery_rows import celery_outbox, states, store_messages
+from tests.support.celery_rows import states, store_messages
 from tests.support.connections.unreliable_proxy import UnreliableProxy
-from tests.support.dashboard.screens import REASON, ada, results
+from tests.support.dashboard.screens import REASON, results
 from tests.support.databases import ALIASES, switch_database
 from tests.support.observing.observer_steps import observe_once
 from tests.support.transactions.block.abandoned_commits import DECIDED, abandon
 from tests.support.transactions.ledger import prepared
 
-__all__ = ["ada", "celery_outbox"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 
 

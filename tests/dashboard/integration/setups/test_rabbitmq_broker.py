@@ -6,15 +6,14 @@ from django.db import transaction
 from kombu import pools
 
 from coordination.connections.celery.broker import broker_of
-from tests.support.celery_outbox.in_process import LocalApp, shop, states, sweep
+from tests.support.celery_outbox.in_process import LocalApp, states, sweep
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.connections.unreliable_proxy import UnreliableProxy
-from tests.support.dashboard.screens import ada, results
+from tests.support.dashboard.screens import results
 from tests.support.dashboard.workers import tell
 from tests.support.databases import ALIASES
 from tests.support.waiting import until
 
-__all__ = ["ada", "shop"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 
 

@@ -8,12 +8,11 @@ from coordination import counter, lock, queue, registry
 from dashboard.format.links import counter_url, lock_url, queue_url
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.connections.unreliable_proxy import UnreliableProxy
-from tests.support.dashboard.screens import ada, results
+from tests.support.dashboard.screens import results
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import observe_once
 from tests.support.waiting import until
 
-__all__ = ["ada"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 
 STORE = "remote"

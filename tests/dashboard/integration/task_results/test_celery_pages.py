@@ -9,13 +9,12 @@ from coordination.base.admin import windows
 from coordination.celery_outbox.stored_failures import StoredFailure
 from coordination.security.audit.tables import AuditEntry
 from dashboard.lists import pagination
-from tests.support.celery_outbox.serializers import OWN_JSON, SEALED, Traced, own_serializers
-from tests.support.celery_rows import celery_outbox, states, store_messages
+from tests.support.celery_outbox.serializers import OWN_JSON, SEALED, Traced
+from tests.support.celery_rows import states, store_messages
 from tests.support.dashboard.task_results import task_operator
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
 
-__all__ = ["celery_outbox", "own_serializers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 REASON = "see incident OPS-4410"

@@ -15,14 +15,13 @@ from dashboard.history.charts import read_charts
 from dashboard.overview import work_queries
 from dashboard.overview.navigation import navigation_counts
 from dashboard.workers.queries import read_workers
-from tests.support.celery_rows import SECOND_US, celery_outbox, store_messages
+from tests.support.celery_rows import SECOND_US, store_messages
 from tests.support.dashboard import freshness
 from tests.support.dashboard.task_results import task_operator
 from tests.support.dashboard.users import signed_in
 from tests.support.databases import ALIASES
 from tests.support.health import all_processes_running
 
-__all__ = ["celery_outbox"]
 current_observer = freshness.current_observer
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),

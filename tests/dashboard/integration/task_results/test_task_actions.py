@@ -18,10 +18,6 @@ from tests.support.dashboard.task_results import cancelled, scheduled, store_tas
 from tests.support.dashboard.users import signed_in
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend, database, either, name
-from tests.support.queues.stores import postgresql_queues, sqlite_queues
-
-__all__ = ["backend", "database", "either", "name", "postgresql_queues", "sqlite_queues"]
 
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 ADMIN = "/admin/coordination/taskrow/"

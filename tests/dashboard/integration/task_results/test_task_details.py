@@ -13,11 +13,7 @@ from tests.support.dashboard.task_results import store_tasks
 from tests.support.dashboard.users import make_user, signed_in, viewer
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend, database, name
 from tests.support.queues.encryption import use_keys
-from tests.support.queues.stores import postgresql_queues
-
-__all__ = ["backend", "database", "name", "postgresql_queues"]
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),

@@ -20,11 +20,8 @@ from coordination.health.types import Cause
 from dashboard.task_results import groups
 from tests.support.dashboard.users import make_user, signed_in, viewer
 from tests.support.databases import ALIASES
-from tests.support.django_tasks.follow_up_tasks import after, declare, sweep
-from tests.support.django_tasks.task_queues import attempt_next, backend, database, name
-from tests.support.queues.stores import postgresql_queues
-
-__all__ = ["after", "backend", "database", "declare", "name", "postgresql_queues"]
+from tests.support.django_tasks.follow_up_tasks import sweep
+from tests.support.django_tasks.task_queues import attempt_next
 
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 

@@ -12,10 +12,6 @@ from dashboard.task_results.result_list import GRAMMAR, newest_first, task_table
 from tests.support.dashboard.task_results import store_tasks, task_operator
 from tests.support.dashboard.users import signed_in
 from tests.support.databases import ALIASES
-from tests.support.django_tasks.task_queues import backend, database, name
-from tests.support.queues.stores import postgresql_queues, sqlite_queues
-
-__all__ = ["backend", "database", "name", "postgresql_queues", "sqlite_queues"]
 
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 

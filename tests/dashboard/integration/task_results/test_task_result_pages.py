@@ -16,10 +16,7 @@ from tests.support.dashboard.task_results import every_status, store_tasks
 from tests.support.dashboard.users import make_user, signed_in, viewer
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import attempt_next, backend, database, name
-from tests.support.queues.stores import postgresql_queues, sqlite_queues
-
-__all__ = ["backend", "database", "name", "postgresql_queues", "sqlite_queues"]
+from tests.support.django_tasks.task_queues import attempt_next
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

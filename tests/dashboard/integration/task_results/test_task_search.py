@@ -14,12 +14,8 @@ from dashboard.task_results import queries
 from tests.support.dashboard.task_results import every_status, scheduled, store_tasks, task_operator
 from tests.support.dashboard.users import signed_in
 from tests.support.databases import ALIASES
-from tests.support.django_tasks.task_queues import backend, database, either, name
 from tests.support.queues.encryption import use_keys
-from tests.support.queues.stores import postgresql_queues, sqlite_queues
 from tests.support.waiting import until
-
-__all__ = ["backend", "database", "either", "name", "postgresql_queues", "sqlite_queues"]
 
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 ADMIN = "/admin/coordination/taskrow/"

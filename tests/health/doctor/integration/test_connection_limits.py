@@ -7,11 +7,8 @@ from django.db import connections
 
 from coordination.health.doctor import connection_budget
 from coordination.health.doctor.connection_budget import ConnectionLimit
-from tests.support.connections.unconfigured_postgresql import unconfigured
 from tests.support.supervisor.projects import UserProject
 from tests.support.threads import at_once
-
-__all__ = ["unconfigured"]
 
 CONSUMERS = """
 from coordination import consumer

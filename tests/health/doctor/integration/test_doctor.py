@@ -23,10 +23,8 @@ from coordination.health.doctor.database import PostgresServerStatus, check_serv
 from coordination.health.doctor.runner import probe_all, run_probes
 from coordination.management.subcommands import doctor
 from coordination.routers import CoordinationRouter
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.management.concord_command import manage
-
-__all__ = ["own_redis"]
 
 
 def _store_at(location: str) -> dict[str, object]:

@@ -21,9 +21,7 @@ from coordination.versions.client.attempt import Attempt
 from tests.support.deadlines import SHORT_S, within
 from tests.support.guarded.installing import (
     _django_db_helper,
-    app,
     name_stores,
-    on_postgresql,
     sqlite,
 )
 from tests.support.guarded.models import Account, Document, Savings
@@ -31,7 +29,7 @@ from tests.support.locks.frozen_stores import soak_except
 from tests.support.runtime.forked_child import fork
 from tests.support.transactions.branch_modes import LITE
 
-__all__ = ["_django_db_helper", "app", "on_postgresql"]
+__all__ = ["_django_db_helper"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -25,14 +25,13 @@ from coordination.locks.continuations.scheduler import ContinuationScheduler
 from coordination.locks.continuations.tables import Continuation
 from coordination.locks.core.types import LockInfo
 from coordination.runtime.shutdown import background_thread
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.databases import ALIASES
 from tests.support.locks import continuation_tasks
 from tests.support.stack import Stack
 from tests.support.transactions import broker
 from tests.support.waiting import BEFORE_EXPIRY_S, until
 
-__all__ = ["own_redis"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 
 WORKER = (

@@ -14,15 +14,7 @@ from pytest_django import Settings
 
 from coordination import lock
 from tests.support.connections.own_redis import OwnRedis
-from tests.support.locks.lock_stores import (
-    postgresql_locks,
-    redis_locks,
-    sqlite_locks,
-    zookeeper_locks,
-)
 from tests.support.locks.store_requests import held
-
-__all__ = ["postgresql_locks", "redis_locks", "sqlite_locks", "zookeeper_locks"]
 
 DATABASE = pytest.mark.django_db(transaction=True)
 

@@ -11,10 +11,8 @@ from pytest_django import Settings
 from coordination import lock
 from coordination.exceptions import InvalidArgument
 from coordination.locks import tasks
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.databases import ALIASES
-
-__all__ = ["own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -22,21 +22,18 @@ from coordination.locks.observe.checker import LockViolationKind
 from coordination.locks.observe.records import LockRecord, LockWatch
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import lock_store
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.locks.observers import (
     an_auditor,
     an_importer,
     audit,
     observe,
-    own,
     record,
     use,
 )
 from tests.support.locks.store_requests import held
 from tests.support.observing.observer_steps import add_overdue_row, observe_once, run_sql, stepping
-from tests.support.transactions.crashes.outages import DieAt, die_at
-
-__all__ = ["die_at", "own", "own_redis"]
+from tests.support.transactions.crashes.outages import DieAt
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -27,8 +27,8 @@ from coordination.locks.stores.redis.store import keys_of
 from coordination.locks.stores.zookeeper import deleted_nodes, event_log
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from coordination.locks.stores.zookeeper.wait_queue import ClaimQueue
-from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
-from tests.support.locks.lock_stores import SQLITE, sqlite_locks
+from tests.support.connections.own_redis import OwnRedis, as_only_store
+from tests.support.locks.lock_stores import SQLITE
 from tests.support.locks.observers import an_auditor, an_importer, an_observer, observe, record, use
 from tests.support.locks.sqlite_locks import look, sidecar
 from tests.support.locks.store_requests import expect_granted, held, make_request
@@ -37,8 +37,6 @@ from tests.support.observing.observer_steps import run_sql
 from tests.support.threads import at_once
 from tests.support.unusual_arguments import unusual_names
 from tests.support.waiting import pass_time, until
-
-__all__ = ["own_redis", "sqlite_locks"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -15,22 +15,19 @@ from coordination.locks.core.types import Resource, ResourceKind
 from coordination.locks.observe.importer import LockImporter
 from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.locks.stores.backends import event_sources
-from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
+from tests.support.connections.own_redis import OwnRedis, unresponsive
 from tests.support.locks.observers import (
     an_importer,
     an_observer,
     kinds,
     observe,
-    own,
     record,
     use,
 )
 from tests.support.locks.store_requests import held
 from tests.support.observing.observer_steps import observe_once, stepping
-from tests.support.transactions.crashes.outages import DieAt, die_at
+from tests.support.transactions.crashes.outages import DieAt
 from tests.support.waiting import pass_time, until
-
-__all__ = ["die_at", "own", "own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

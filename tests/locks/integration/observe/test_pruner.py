@@ -11,12 +11,10 @@ from coordination.locks.observe.pruner import LockPruner
 from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import lock_store
-from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.locks.observers import audit, kinds, observe, own, record, use
+from tests.support.connections.own_redis import OwnRedis
+from tests.support.locks.observers import audit, kinds, observe, record, use
 from tests.support.locks.store_requests import held, make_request
 from tests.support.observing.observer_steps import run_sql
-
-__all__ = ["own", "own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

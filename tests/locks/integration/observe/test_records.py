@@ -19,14 +19,13 @@ from coordination.locks.observe.reconciler import LockReconciler
 from coordination.locks.observe.records import LockDeadlock, LockGrant, LockRecord, LockRefusal
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import lock_store
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.locks.observers import (
     an_importer,
     an_observer,
     grants,
     kinds,
     observe,
-    own,
     record,
     records,
     use,
@@ -34,8 +33,6 @@ from tests.support.locks.observers import (
 from tests.support.locks.store_requests import expect_granted, held, make_request
 from tests.support.observing.observer_steps import run_sql
 from tests.support.waiting import pass_time, until
-
-__all__ = ["own", "own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

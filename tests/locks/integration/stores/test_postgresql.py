@@ -27,7 +27,7 @@ from tests.support.connections.postgresql_proxy import PostgresProxy
 from tests.support.databases import ALIASES, replaced_database
 from tests.support.deadlines import SHORT_S, within
 from tests.support.locks.contenders import all_served, child, holding, kill, waiting
-from tests.support.locks.notifications import LONG_WAIT_S, acquire_when_woken, without_polling
+from tests.support.locks.notifications import LONG_WAIT_S, acquire_when_woken
 from tests.support.locks.postgresql_locks import (
     OURS,
     STORE,
@@ -35,7 +35,6 @@ from tests.support.locks.postgresql_locks import (
     events,
     frozen,
     hasty,
-    proxy,
     store,
 )
 from tests.support.locks.store_requests import expect_granted, held, lock_info, make_request
@@ -44,7 +43,7 @@ from tests.support.runtime.interrupted_conditions import interrupted_conditions
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
-__all__ = ["hasty", "proxy", "store", "without_polling"]
+__all__ = ["hasty", "store"]
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),

@@ -22,14 +22,14 @@ from coordination.locks.core.types import Granted
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.redis.store import RedisLocks
 from tests.support.connections.losing_proxy import LosingProxy
-from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own_redis, unresponsive
+from tests.support.connections.own_redis import CuttingProxy, OwnRedis, unresponsive
 from tests.support.deadlines import SHORT_S, within
-from tests.support.locks.redis_locks import durable, events, own
+from tests.support.locks.redis_locks import events, own
 from tests.support.locks.store_requests import expect_granted, held, make_request
 from tests.support.transactions.unfinished import end_holding
 from tests.support.waiting import pass_time, until
 
-__all__ = ["durable", "own", "own_redis"]
+__all__ = ["own"]
 
 
 def test_every_change_leaves_an_event_and_none_is_missing(own: OwnRedis) -> None:

@@ -17,13 +17,13 @@ from coordination.locks.client.acquisition import acquire
 from coordination.locks.client.grant import Grant
 from coordination.locks.core.types import Blocked, LastPoll, LockMode, Resource, ResourceKind
 from coordination.locks.stores.backends import lock_store
-from tests.support.connections.own_redis import OwnRedis, as_only_store, own, own_redis
+from tests.support.connections.own_redis import OwnRedis, as_only_store, own
 from tests.support.deadlines import SHORT_S, within
 from tests.support.locks.redis_locks import events
 from tests.support.locks.store_requests import expect_granted, held, make_request
 from tests.support.waiting import pass_time, until
 
-__all__ = ["own", "own_redis"]
+__all__ = ["own"]
 
 
 def waits_for(name: str, pool: ThreadPoolExecutor) -> Future[Grant | None]:

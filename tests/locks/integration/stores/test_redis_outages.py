@@ -12,13 +12,13 @@ from coordination import lock, multilock
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.locks.client import outages, thread_pool
 from coordination.locks.client.grant import Grant
-from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
+from tests.support.connections.own_redis import OwnRedis, as_only_store
 from tests.support.deadlines import SHORT_S, short_deadline, within
-from tests.support.locks.redis_locks import durable, own
+from tests.support.locks.redis_locks import own
 from tests.support.locks.store_requests import held
 from tests.support.waiting import pass_time, until
 
-__all__ = ["durable", "own", "own_redis"]
+__all__ = ["own"]
 
 
 def waits(wait: float) -> object:

@@ -21,8 +21,8 @@ from coordination.health import checks
 from coordination.locks.stores.sqlite.store import SqliteLocks
 from tests.support.deadlines import SHORT_S, within
 from tests.support.locks.contenders import all_served, child, holding, kill, waiting
-from tests.support.locks.lock_stores import SQLITE, sqlite_locks
-from tests.support.locks.notifications import acquire_when_woken, without_polling
+from tests.support.locks.lock_stores import SQLITE
+from tests.support.locks.notifications import acquire_when_woken
 from tests.support.locks.sqlite_locks import (
     events,
     hasty,
@@ -35,7 +35,7 @@ from tests.support.locks.store_requests import held, make_request
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.waiting import pass_time, until
 
-__all__ = ["hasty", "sqlite_locks", "store", "without_polling"]
+__all__ = ["hasty", "store"]
 
 pytestmark = pytest.mark.usefixtures("store")
 

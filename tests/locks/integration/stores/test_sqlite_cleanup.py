@@ -6,12 +6,11 @@ from dataclasses import replace
 import pytest
 
 from coordination.locks.stores.sqlite.store import SqliteLocks
-from tests.support.locks.lock_stores import sqlite_locks
 from tests.support.locks.sqlite_locks import look, sidecar, store
 from tests.support.locks.store_requests import expect_granted, make_request
 from tests.support.waiting import pass_time
 
-__all__ = ["sqlite_locks", "store"]
+__all__ = ["store"]
 
 pytestmark = pytest.mark.usefixtures("store")
 

@@ -12,9 +12,7 @@ from coordination.exceptions import NotSupportedByStore
 from coordination.health import checks
 from coordination.locks.stores.backends import lock_store
 from coordination.migrations._format_10.lock_file import merge_old_file
-from tests.support.locks.lock_stores import SQLITE, sqlite_locks
-
-__all__ = ["sqlite_locks"]
+from tests.support.locks.lock_stores import SQLITE
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from coordination.locks.client import explicit_calls
 from coordination.locks.client.grant import Grant
 from coordination.locks.core.types import AcquiredLease, Granted, ReleaseResult
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
-from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper, own_zookeeper
+from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper
 from tests.support.deadlines import SHORT_S, within
 from tests.support.locks.store_requests import expect_granted, held, lock_info, make_request
 from tests.support.locks.zookeeper_store import (
@@ -23,15 +23,13 @@ from tests.support.locks.zookeeper_store import (
     end_session,
     frozen,
     own,
-    root,
     timing_out,
-    use,
     wait_until_initialized,
 )
 from tests.support.transactions.unfinished import end_holding
 from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
-__all__ = ["own", "own_zookeeper", "root", "use"]
+__all__ = ["own"]
 
 
 def test_expired_session_loses_its_grant_at_once_and_frees_the_lock(

@@ -11,12 +11,12 @@ from coordination.locks.core.types import Blocked, Resource, ResourceKind
 from coordination.locks.stores.zookeeper import event_log
 from coordination.locks.stores.zookeeper.result_nodes import RequestOutcome, create_result
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
-from tests.support.connections.own_zookeeper import OwnZooKeeper, own_zookeeper
+from tests.support.connections.own_zookeeper import OwnZooKeeper
 from tests.support.locks.store_requests import expect_granted, held, make_request
-from tests.support.locks.zookeeper_store import client_of, names, own, root, threads, use
+from tests.support.locks.zookeeper_store import client_of, names, own
 from tests.support.waiting import pass_time, until
 
-__all__ = ["own", "own_zookeeper", "root", "threads", "use"]
+__all__ = ["own"]
 
 
 def test_every_change_leaves_an_event_and_none_is_missing(own: ZooKeeperLocks) -> None:

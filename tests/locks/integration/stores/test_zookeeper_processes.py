@@ -8,22 +8,20 @@ import pytest
 from coordination import lock
 from coordination.exceptions import NotOwner
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
-from tests.support.connections.own_zookeeper import OwnZooKeeper, own_zookeeper
-from tests.support.locks.notifications import LONG_WAIT_S, acquire_when_woken, without_polling
+from tests.support.connections.own_zookeeper import OwnZooKeeper
+from tests.support.locks.notifications import LONG_WAIT_S, acquire_when_woken
 from tests.support.locks.store_requests import held, lock_info
 from tests.support.locks.zookeeper_store import (
     client_of,
     end_session,
     other_process,
     own,
-    root,
-    use,
 )
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.runtime.interrupted_conditions import interrupted_conditions
 from tests.support.waiting import BEFORE_EXPIRY_S, until
 
-__all__ = ["own", "own_zookeeper", "root", "use", "without_polling"]
+__all__ = ["own"]
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ from coordination import lock
 from coordination.connections.zookeeper.store import ZooKeeperStore
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
-from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper, own_zookeeper
+from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper
 from tests.support.locks.store_requests import expect_granted, held, make_request
 from tests.support.locks.zookeeper_store import (
     SESSION_S,
@@ -16,13 +16,11 @@ from tests.support.locks.zookeeper_store import (
     client_of,
     names,
     own,
-    root,
-    use,
     wait_until_initialized,
 )
 from tests.support.waiting import until
 
-__all__ = ["own", "own_zookeeper", "root", "use"]
+__all__ = ["own"]
 
 
 @pytest.mark.slow

@@ -17,12 +17,12 @@ from coordination.locks.core.types import (
 from coordination.locks.stores.zookeeper import release, wait_queue
 from coordination.locks.stores.zookeeper.acquisition import AcquireOperation
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
-from tests.support.connections.own_zookeeper import OwnZooKeeper, own_zookeeper
+from tests.support.connections.own_zookeeper import OwnZooKeeper
 from tests.support.locks.store_requests import expect_granted, lock_info, make_request
-from tests.support.locks.zookeeper_store import client_of, own, root, use
+from tests.support.locks.zookeeper_store import client_of, own
 from tests.support.waiting import until
 
-__all__ = ["own", "own_zookeeper", "root", "use"]
+__all__ = ["own"]
 
 TTL_MS = 60_000
 

@@ -2,11 +2,6 @@
 
 import pytest
 
-from tests.support.connections.mariadb import mariadb
-from tests.support.connections.mysql_program import run_on_mysql
-
-__all__ = ["mariadb", "run_on_mysql"]
-
 
 @pytest.mark.core
 def test_thread_that_has_timed_out_commits_nothing(run_on_mysql):

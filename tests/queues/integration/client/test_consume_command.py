@@ -13,15 +13,13 @@ from django.conf import settings as django_settings
 from pytest_django import Settings
 
 from coordination import queue
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.management.concord_command import ROOT, manage
 from tests.support.queues.consumption import balanced
 from tests.support.queues.handlers import LOG
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
-
-__all__ = ["own_redis"]
 
 
 @pytest.fixture(autouse=True)

@@ -20,7 +20,7 @@ from coordination.base.observer.records import Verdict, Violation
 from coordination.exceptions import StaleReceipt
 from coordination.queues.observe.records import MessageRecord, QueueRecord, WatchedMessage
 from coordination.queues.stores.redis.keys import events_key, shard_of
-from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
+from tests.support.connections.own_redis import OwnRedis, unresponsive
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import add_overdue_row, observe_once, run_sql, stepping
 from tests.support.queues.consumer_thread import running
@@ -28,35 +28,19 @@ from tests.support.queues.consumption import drained, one
 from tests.support.queues.observation import (
     _django_db_helper,
     an_auditor,
-    any_store,
     audit,
-    database_only,
     delete_row,
     observe,
     observe_and_audit,
     only,
-    own,
     record,
-    redis_only,
-    sqlite_only,
     work,
 )
-from tests.support.queues.stores import sqlite_queues
-from tests.support.transactions.crashes.outages import DieAt, die_at
+from tests.support.transactions.crashes.outages import DieAt
 from tests.support.unusual_arguments import unusual_names
 from tests.support.waiting import until
 
-__all__ = [
-    "_django_db_helper",
-    "any_store",
-    "database_only",
-    "die_at",
-    "own",
-    "own_redis",
-    "redis_only",
-    "sqlite_only",
-    "sqlite_queues",
-]
+__all__ = ["_django_db_helper"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -14,7 +14,7 @@ from coordination.base.observer.tables import Cursor, Event
 from coordination.queues.observe.records import MessageRecord, QueueRecord
 from coordination.queues.stores.backends import event_sources
 from coordination.queues.stores.redis.keys import events_key, shard_of
-from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
+from tests.support.connections.own_redis import OwnRedis, unresponsive
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import stepping
 from tests.support.queues.consumption import drained, one
@@ -25,14 +25,11 @@ from tests.support.queues.observation import (
     history_of,
     kinds,
     observe,
-    own,
     record,
-    sqlite_only,
 )
-from tests.support.queues.stores import sqlite_queues
 from tests.support.waiting import pass_time, until
 
-__all__ = ["_django_db_helper", "own", "own_redis", "sqlite_only", "sqlite_queues"]
+__all__ = ["_django_db_helper"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

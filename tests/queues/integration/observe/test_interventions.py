@@ -14,33 +14,15 @@ from coordination.queues.operations import BulkRequest, QueueRef
 from dashboard.format.links import message_url
 from dashboard.format.timestamps import now_ms
 from dashboard.queues import detail_queries as query
-from tests.support.connections.own_redis import own_redis
-from tests.support.dashboard.queues import emptied
 from tests.support.dashboard.users import signed_in, viewer
 from tests.support.databases import ALIASES
 from tests.support.queues.observation import (
     _django_db_helper,
-    any_store,
-    database_only,
     message,
     observe,
-    own,
-    redis_only,
-    sqlite_only,
 )
-from tests.support.queues.stores import sqlite_queues
 
-__all__ = [
-    "_django_db_helper",
-    "any_store",
-    "database_only",
-    "emptied",
-    "own",
-    "own_redis",
-    "redis_only",
-    "sqlite_only",
-    "sqlite_queues",
-]
+__all__ = ["_django_db_helper"]
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),

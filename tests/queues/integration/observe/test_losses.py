@@ -17,35 +17,19 @@ from coordination.queues.observe.auditor import QueueAuditor
 from coordination.queues.stores.backends import depth_readers, queue_store
 from coordination.queues.stores.rabbitmq import topology
 from coordination.queues.stores.redis.keys import keys_of
-from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import drained, one
 from tests.support.queues.observation import (
     _django_db_helper,
-    any_store,
     audit,
-    database_only,
     observe_and_audit,
-    own,
-    redis_only,
-    sqlite_only,
     work,
 )
-from tests.support.queues.stores import SQLITE, rabbitmq_queues, sqlite_queues
+from tests.support.queues.stores import SQLITE
 from tests.support.waiting import until
 
-__all__ = [
-    "_django_db_helper",
-    "any_store",
-    "database_only",
-    "own",
-    "own_redis",
-    "rabbitmq_queues",
-    "redis_only",
-    "sqlite_only",
-    "sqlite_queues",
-]
+__all__ = ["_django_db_helper"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

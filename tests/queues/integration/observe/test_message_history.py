@@ -15,35 +15,19 @@ from coordination.exceptions import StaleReceipt
 from coordination.queues.observe.records import MessageRecord, QueueRecord
 from coordination.queues.observe.writer import QueueProjection
 from coordination.queues.stores.message_encryption import readable_error
-from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import drained, one
 from tests.support.queues.encryption import MARKER, use_keys
 from tests.support.queues.observation import (
     _django_db_helper,
-    any_store,
-    database_only,
     history_of,
     message,
     observe,
-    own,
     record,
-    redis_only,
-    sqlite_only,
 )
-from tests.support.queues.stores import sqlite_queues
 from tests.support.waiting import until
 
-__all__ = [
-    "_django_db_helper",
-    "any_store",
-    "database_only",
-    "own",
-    "own_redis",
-    "redis_only",
-    "sqlite_only",
-    "sqlite_queues",
-]
+__all__ = ["_django_db_helper"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

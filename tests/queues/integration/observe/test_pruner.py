@@ -13,33 +13,17 @@ from coordination.connections.django_db import database
 from coordination.queues.observe.pruner import QueuePruner
 from coordination.queues.observe.records import MessageRecord, WatchedMessage
 from coordination.queues.observe.writer import QueueProjection
-from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import run_sql
 from tests.support.queues.consumption import drained, one
 from tests.support.queues.observation import (
     _django_db_helper,
-    any_store,
     audit,
-    database_only,
     observe,
     observe_and_audit,
-    own,
-    redis_only,
-    sqlite_only,
 )
-from tests.support.queues.stores import sqlite_queues
 
-__all__ = [
-    "_django_db_helper",
-    "any_store",
-    "database_only",
-    "own",
-    "own_redis",
-    "redis_only",
-    "sqlite_only",
-    "sqlite_queues",
-]
+__all__ = ["_django_db_helper"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -13,7 +13,6 @@ from coordination.queues.stores.redis.keys import keys_of
 from coordination.runtime import clock
 from dashboard.queues.list_queries import get_row
 from dashboard.queues.rows import QueueState
-from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import run_sql
 from tests.support.queues.consumption import one
@@ -21,28 +20,13 @@ from tests.support.queues.observation import (
     _django_db_helper,
     a_sampler,
     an_auditor,
-    any_store,
     audit,
-    database_only,
     delete_row,
     observe,
-    own,
     record,
-    redis_only,
-    sqlite_only,
 )
-from tests.support.queues.stores import sqlite_queues
 
-__all__ = [
-    "_django_db_helper",
-    "any_store",
-    "database_only",
-    "own",
-    "own_redis",
-    "redis_only",
-    "sqlite_only",
-    "sqlite_queues",
-]
+__all__ = ["_django_db_helper"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -8,35 +8,19 @@ from pytest_django import Settings
 from coordination import Message, queue
 from coordination.queues.observe.records import QueueBucket, QueueRecord
 from coordination.queues.observe.sampler import QueueSampler
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import run_sql, stepping
 from tests.support.queues.consumption import drained, one
 from tests.support.queues.observation import (
     _django_db_helper,
     a_sampler,
-    any_store,
-    database_only,
     observe,
     only,
-    own,
     record,
-    redis_only,
-    sqlite_only,
 )
-from tests.support.queues.stores import rabbitmq_queues, sqlite_queues
 
-__all__ = [
-    "_django_db_helper",
-    "any_store",
-    "database_only",
-    "own",
-    "own_redis",
-    "rabbitmq_queues",
-    "redis_only",
-    "sqlite_only",
-    "sqlite_queues",
-]
+__all__ = ["_django_db_helper"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -16,36 +16,21 @@ from coordination.base.observer.records import Violation
 from coordination.base.observer.tables import Event
 from coordination.queues.observe.checker import QueueViolationKind
 from coordination.queues.stores.redis.keys import keys_of
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import run_sql
 from tests.support.queues.consumption import one
 from tests.support.queues.observation import (
     _django_db_helper,
     an_importer,
-    any_store,
     audit,
-    database_only,
     delete_row,
     observe_and_audit,
-    own,
     record,
-    redis_only,
-    sqlite_only,
     work,
 )
-from tests.support.queues.stores import sqlite_queues
 
-__all__ = [
-    "_django_db_helper",
-    "any_store",
-    "database_only",
-    "own",
-    "own_redis",
-    "redis_only",
-    "sqlite_only",
-    "sqlite_queues",
-]
+__all__ = ["_django_db_helper"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

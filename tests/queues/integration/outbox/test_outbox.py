@@ -22,16 +22,13 @@ from coordination.management.subcommands import sweep
 from coordination.queues.api import Queue
 from coordination.queues.outbox import relay
 from coordination.queues.outbox.tables import OutboxMessage
-from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
+from tests.support.connections.own_redis import OwnRedis, unresponsive
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S
 from tests.support.management.sweep_loops import sweeping
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.queues.outbox import committed_and_killed, make_due, rows
-from tests.support.queues.stores import sqlite_queues
 from tests.support.waiting import until
-
-__all__ = ["own_redis", "sqlite_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -25,11 +25,9 @@ from tests.support.databases import ALIASES
 from tests.support.deadlines import SHORT_S, short_deadline, within
 from tests.support.locks.postgresql_locks import frozen
 from tests.support.queues.consumption import balanced, drained, one
-from tests.support.queues.postgresql_store import configured, events, proxy, store, warm
+from tests.support.queues.postgresql_store import configured, events, warm
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
-
-__all__ = ["proxy", "store"]
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),

@@ -11,12 +11,10 @@ from coordination import queue
 from coordination.exceptions import QueueFull
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import balanced, drained
-from tests.support.queues.postgresql_sessions import connect, publish
-from tests.support.queues.postgresql_store import configured, store, warm
+from tests.support.queues.postgresql_sessions import publish
+from tests.support.queues.postgresql_store import configured, warm
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
-
-__all__ = ["connect", "store"]
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),

@@ -9,14 +9,12 @@ from coordination.connections.postgresql.process_pool import drop_all, pool_of
 from coordination.exceptions import OutcomeUnknown
 from coordination.queues.stores.postgresql import store as postgresql_store
 from coordination.testing.child_processes import die, start
-from tests.support.connections.pool_statements import interrupt_once, statements
+from tests.support.connections.pool_statements import interrupt_once
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import balanced, drained
-from tests.support.queues.postgresql_store import events, proxy, store, warm
+from tests.support.queues.postgresql_store import events, warm
 from tests.support.queues.postgresql_waiters import add_waiters, waiters
 from tests.support.waiting import until
-
-__all__ = ["proxy", "statements", "store"]
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),

@@ -11,13 +11,11 @@ from coordination.queues.stores.sql_message_counter import SqlMessageCounter
 from tests.support.contention.open_transactions import open_transactions
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import balanced, drained, one
-from tests.support.queues.postgresql_sessions import connect, publish
-from tests.support.queues.postgresql_store import store, warm
+from tests.support.queues.postgresql_sessions import publish
+from tests.support.queues.postgresql_store import warm
 from tests.support.table_statistics import rows_read
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import DEADLINE_S
-
-__all__ = ["connect", "store"]
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),

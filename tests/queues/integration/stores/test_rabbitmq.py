@@ -37,10 +37,7 @@ from tests.support.databases import ALIASES
 from tests.support.deadlines import within
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import drained, one
-from tests.support.queues.rabbitmq_store import configured, node, q
 from tests.support.waiting import until
-
-__all__ = ["configured", "node", "q"]
 
 DEADLINE_S = 1.0
 QUEUE = "concord.queue."

@@ -2,9 +2,6 @@
 
 from coordination.queues.api import Delivery, Queue
 from coordination.queues.core.types import BATCH_BYTES_MAX
-from tests.support.queues.rabbitmq_store import configured, node, q
-
-__all__ = ["configured", "node", "q"]
 
 
 def test_reserve_respects_the_byte_limit(q: Queue) -> None:

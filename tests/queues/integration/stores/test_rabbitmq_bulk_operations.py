@@ -6,10 +6,7 @@ from coordination import queue
 from coordination.queues.api import Queue
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.queues.consumption import drained, one
-from tests.support.queues.rabbitmq_store import configured, node, q
 from tests.support.waiting import until
-
-__all__ = ["configured", "node", "q"]
 
 
 @pytest.mark.slow

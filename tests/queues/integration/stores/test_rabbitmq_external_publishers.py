@@ -12,10 +12,7 @@ from coordination.queues.api import Queue
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import one
-from tests.support.queues.rabbitmq_store import configured, node, q
 from tests.support.waiting import until
-
-__all__ = ["configured", "node", "q"]
 
 
 def put(node: Node, q: Queue, body: str | bytes, **properties: Any) -> None:

@@ -12,9 +12,7 @@ from coordination.runtime import clock, deadlines
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import drained
 from tests.support.queues.outbox import committed_and_killed, make_due, rows
-from tests.support.queues.rabbitmq_store import configured, node, q
 
-__all__ = ["configured", "node", "q"]
 pytestmark = pytest.mark.alone
 
 

@@ -18,13 +18,10 @@ from coordination.queues.api import Delivery, Queue
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import drained, one
-from tests.support.queues.rabbitmq_store import configured, node, q
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
-
-__all__ = ["configured", "node", "q"]
 
 
 @pytest.fixture

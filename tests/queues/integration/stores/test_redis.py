@@ -20,12 +20,10 @@ from coordination.exceptions import (
 from coordination.queues.api import Delivery, Queue
 from coordination.queues.stores.declaration_cache import get_declaration
 from tests.support.connections.losing_proxy import LosingProxy
-from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis, unresponsive
+from tests.support.connections.own_redis import OwnRedis, as_only_store, unresponsive
 from tests.support.deadlines import SHORT_S, within
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.waiting import pass_time, until
-
-__all__ = ["own_redis"]
 
 
 @pytest.fixture

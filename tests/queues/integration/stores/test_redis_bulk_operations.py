@@ -8,10 +8,8 @@ import pytest
 
 from coordination import Message, queue
 from coordination.queues.api import Queue
-from tests.support.connections.own_redis import OwnRedis, own, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.queues.consumption import balanced, drained
-
-__all__ = ["own", "own_redis"]
 
 STEP = 200
 

@@ -7,10 +7,8 @@ from coordination.exceptions import InvalidArgument
 from coordination.queues import tasks
 from coordination.queues.client import op_ids
 from coordination.queues.stores.redis.keys import shard_of, shard_prefix
-from tests.support.connections.own_redis import OwnRedis, own, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.queues.consumption import one
-
-__all__ = ["own", "own_redis"]
 
 PREFIX = shard_prefix(shard_of("a"))
 RELEASED_RESULT = "ok\nc2c0abf0690f8a0caf14fca8"

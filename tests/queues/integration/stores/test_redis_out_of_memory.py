@@ -7,11 +7,9 @@ import pytest
 
 from coordination import Message, queue
 from coordination.exceptions import OutcomeUnknown, QueueFull, StaleReceipt, StoreUnavailable
-from tests.support.connections.own_redis import OwnRedis, own, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.queues.consumption import balanced
 from tests.support.waiting import pass_time
-
-__all__ = ["own", "own_redis"]
 
 
 @pytest.fixture

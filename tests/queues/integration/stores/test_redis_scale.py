@@ -6,11 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from coordination import queue
-from tests.support.connections.own_redis import OwnRedis, own, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.queues.consumption import balanced, one
 from tests.support.waiting import until
-
-__all__ = ["own", "own_redis"]
 
 EVENTS_KEPT = 20_000
 WAITING = 30

@@ -16,11 +16,8 @@ from coordination.queues.stores.tables import MessageStage, QueueMessage
 from tests.support.contention.open_transactions import open_transactions
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import one
-from tests.support.queues.stores import postgresql_queues, sqlite_queues
 from tests.support.table_statistics import rows_read
 from tests.support.waiting import DEADLINE_S, pass_time
-
-__all__ = ["postgresql_queues", "sqlite_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -21,10 +21,8 @@ from tests.support.databases import ALIASES
 from tests.support.deadlines import within
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import balanced, drained, one
-from tests.support.queues.stores import SQLITE, sqlite_queues
+from tests.support.queues.stores import SQLITE
 from tests.support.waiting import until
-
-__all__ = ["sqlite_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

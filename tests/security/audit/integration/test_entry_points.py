@@ -31,15 +31,11 @@ from dashboard import urls
 from tests.support.audit_log import outcomes
 from tests.support.caches.audit import entry as cache_entry
 from tests.support.celery_rows import store_messages
-from tests.support.consensus.fixtures import _quorum_servers, elect, servers_of_quorum
 from tests.support.dashboard import caches, counters, locks, queues
 from tests.support.dashboard.users import signed_in
 from tests.support.databases import WITH_LEDGERS
 from tests.support.django_tasks.task_bodies import add
-from tests.support.django_tasks.task_queues import backend
 from tests.support.security.signed_calls import SIGNING, sign
-
-__all__ = ["_quorum_servers", "backend", "elect", "servers_of_quorum"]
 
 pytestmark = WITH_LEDGERS
 REASON, ADDRESS, NAME = "the incident is OPS-4410", "192.0.2.7", "entry-points"

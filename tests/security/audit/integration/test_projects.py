@@ -2,10 +2,6 @@
 
 import pytest
 
-from tests.support.setups.fixtures import migrated, project
-
-__all__ = ["migrated", "project"]
-
 SETUP = """
 import django
 django.setup()

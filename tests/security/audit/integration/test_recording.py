@@ -28,9 +28,6 @@ from coordination.security.audit.api import intervention, origin, record_refusal
 from coordination.security.audit.tables import AuditEntry
 from coordination.security.audit.verification import verify
 from tests.support.audit_log import WHO, outcomes, pausing
-from tests.support.connections.pgbouncer import pool
-
-__all__ = ["pool"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

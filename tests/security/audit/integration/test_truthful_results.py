@@ -19,11 +19,7 @@ from tests.support.dashboard import counters, locks, queues
 from tests.support.dashboard.task_results import scheduled
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
-from tests.support.django_tasks.task_queues import backend, database, name
-from tests.support.queues.stores import postgresql_queues
-from tests.support.shop.fixtures import installed, row, shop
-
-__all__ = ["backend", "database", "installed", "name", "postgresql_queues", "shop"]
+from tests.support.shop.fixtures import row
 
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 REASON = "the nightly import went wrong"

@@ -20,12 +20,9 @@ from coordination.transactions.stores.tables import Transaction
 from tests.support.databases import ALIASES
 from tests.support.threads import at_once
 from tests.support.transactions import broker, ledger, saga_steps
-from tests.support.transactions.crashes.outages import die_at
 from tests.support.transactions.registers import by_workers
 from tests.support.transactions.saga_runs import sweep_until_it_ended
 from tests.support.transactions.saga_steps import hooks, journal
-
-__all__ = ["die_at"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

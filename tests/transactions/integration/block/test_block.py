@@ -25,14 +25,13 @@ from tests.support.transactions.block.writes import (
     four_ledgers,
     on_each_pair,
     recorded,
-    through_coordinator,
     visible,
 )
 from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import amount, execute, sweep_prepared
 from tests.support.waiting import pass_time, until
 
-__all__ = ["four_ledgers", "through_coordinator"]
+__all__ = ["four_ledgers"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
 
 BOTH = ("default", "bank_a")

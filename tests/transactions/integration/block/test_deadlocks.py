@@ -10,11 +10,11 @@ from django.db import OperationalError, transaction
 
 from coordination import distributed_atomic
 from coordination.transactions.block import deadlock_check
-from tests.support.transactions.block.writes import add, block_on, closing, four_ledgers, visible
+from tests.support.transactions.block.writes import add, closing, four_ledgers, visible
 from tests.support.transactions.ledger import ALIASES, execute
 from tests.support.waiting import pass_time
 
-__all__ = ["block_on", "four_ledgers"]
+__all__ = ["four_ledgers"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases="__all__")]
 
 

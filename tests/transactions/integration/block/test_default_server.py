@@ -3,11 +3,9 @@
 import pytest
 
 from coordination import counter, distributed_atomic, queue
-from tests.support.connections.plain_postgresql import plain_queues, plain_server
 from tests.support.transactions.block.writes import add, assert_audited, recorded, visible
 from tests.support.transactions.ledger import execute, ledgers
 
-__all__ = ["plain_queues", "plain_server"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases="__all__")]
 
 

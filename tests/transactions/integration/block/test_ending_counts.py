@@ -26,14 +26,13 @@ from tests.support.transactions.block.writes import (
     four_ledgers,
     list_databases,
     recorded,
-    through_coordinator,
     unreachable,
 )
 from tests.support.transactions.ending_counts import a_count, store
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import pass_time, until
 
-__all__ = ["four_ledgers", "through_coordinator"]
+__all__ = ["four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 BOTH = ("default", "bank_a")

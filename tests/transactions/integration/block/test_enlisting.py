@@ -19,7 +19,6 @@ from coordination import (
 from coordination.connections.django_db.pipeline import Pipeline
 from coordination.transactions.block import commit
 from coordination.transactions.stores.backends import store
-from tests.support.connections.pgbouncer import pool
 from tests.support.testing.case_transactions import as_test_case
 from tests.support.transactions import broker
 from tests.support.transactions.block.writes import (
@@ -34,7 +33,7 @@ from tests.support.transactions.ledger import amount
 from tests.support.transactions.saga_runs import by_workers, sweep_until_it_ended, work_off
 from tests.support.waiting import until
 
-__all__ = ["four_ledgers", "pool"]
+__all__ = ["four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 BOTH = ("default", "bank_a")

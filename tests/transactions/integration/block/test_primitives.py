@@ -20,12 +20,9 @@ from coordination.caches.stores.tables import CacheRemoval
 from coordination.django_tasks.tables import TaskRow
 from tests.support.caches.backends import entry
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend
-from tests.support.queues.stores import postgresql_queues, redis_queues
 from tests.support.transactions.block.callers import DECIDED, at_step
 from tests.support.transactions.block.writes import (
     add,
-    block_on,
     elsewhere,
     four_ledgers,
     list_databases,
@@ -36,7 +33,7 @@ from tests.support.transactions.ledger import execute
 from tests.support.transactions.saga_runs import by_workers, sweep_until_it_ended, work_off
 from tests.support.waiting import until
 
-__all__ = ["backend", "block_on", "four_ledgers", "postgresql_queues", "redis_queues"]
+__all__ = ["four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 BOTH = ("default", "bank_a")

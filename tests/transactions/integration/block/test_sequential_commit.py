@@ -8,10 +8,9 @@ from django.db import DatabaseError, IntegrityError, connections, transaction
 from coordination import NotSupportedByStore, OutcomeUnknown
 from coordination.connections.django_db import atomic_blocks
 from tests.support.scratch_databases import scratch_database
-from tests.support.transactions.block.writes import add, block_on, recorded, visible
+from tests.support.transactions.block.writes import add, recorded, visible
 from tests.support.transactions.ledger import execute
 
-__all__ = ["block_on"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 BOTH = ("first", "second")

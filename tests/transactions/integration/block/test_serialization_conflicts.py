@@ -7,10 +7,9 @@ from django.db import OperationalError, transaction
 
 from coordination import distributed_atomic
 from tests.support.databases import WITH_LEDGERS
-from tests.support.transactions.block.writes import add, elsewhere, through_coordinator, visible
+from tests.support.transactions.block.writes import add, elsewhere, visible
 from tests.support.transactions.ledger import execute
 
-__all__ = ["through_coordinator"]
 pytestmark = WITH_LEDGERS
 
 BOTH = ("bank_a", "bank_b")

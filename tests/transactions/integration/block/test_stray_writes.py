@@ -28,9 +28,7 @@ from coordination import (
     queue,
 )
 from coordination.django_tasks.tables import TaskRow
-from tests.support.celery_outbox.in_process import shop
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend
 from tests.support.transactions.block.writes import (
     add,
     closing,
@@ -41,7 +39,7 @@ from tests.support.transactions.block.writes import (
 from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import amount, execute
 
-__all__ = ["backend", "four_ledgers", "shop"]
+__all__ = ["four_ledgers"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
 
 UPDATE = "UPDATE ledger SET amount = 5"

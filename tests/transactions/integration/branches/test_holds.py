@@ -19,16 +19,12 @@ from coordination.queues.stores.backends import queue_holds, queue_store
 from coordination.transactions.core.types import ActualOutcome, Outcome, Vote
 from coordination.transactions.errors import InDoubt
 from tests.support.connections.losing_proxy import LosingProxy as AnyProxy
-from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper, own_zookeeper
+from tests.support.connections.own_redis import OwnRedis
+from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.databases import ALIASES
 from tests.support.deadlines import short_deadline
-from tests.support.locks.zookeeper_store import root
-from tests.support.queues.rabbitmq_store import configured, node
 from tests.support.transactions.effects import Added, Effect, Published, finish, prepare, prepared
-
-__all__ = ["configured", "node", "own_redis", "own_zookeeper", "root"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -12,20 +12,12 @@ from coordination.exceptions import InvalidArgument, TransactionAborted
 from coordination.transactions.observe.audit_queries import named
 from coordination.transactions.observe.verifier import AtomicityVerifier
 from coordination.transactions.stores.tables import Branch, Transaction
-from tests.support.consensus.fixtures import (
-    _quorum_servers,
-    elect,
-    redis_quorum,
-    servers_of_quorum,
-)
 from tests.support.databases import ALIASES
 from tests.support.observing.till import held, till
 from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import prepared
 from tests.support.transactions.saga_runs import by_workers, sweep_until_it_ended, work_off
 from tests.support.transactions.saga_steps import hooks
-
-__all__ = ["_quorum_servers", "elect", "redis_quorum", "servers_of_quorum"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -15,11 +15,9 @@ from coordination.connections.redis.store import RedisStore
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.messaging import outcome_mailbox as mailboxes
 from coordination.transactions.messaging.outcome_mailbox import Decision, Mailbox, process_mailbox
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.deadlines import GENEROUS_S, within
 from tests.support.runtime.forked_child import fork, succeeded
-
-__all__ = ["own_redis"]
 
 GID = "bank-00000000-0000000000000000"
 COMMITTED = Decision(outcome=Outcome.COMMITTED)

@@ -14,11 +14,8 @@ from coordination.transactions.stores.tables import Transaction
 from tests.support.databases import ALIASES
 from tests.support.threads import disconnected
 from tests.support.transactions import broker
-from tests.support.transactions.crashes.outages import die_at
 from tests.support.transactions.ledger import amount
 from tests.support.transactions.saga_runs import sweep_until_it_ended
-
-__all__ = ["die_at"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -25,7 +25,7 @@ from coordination.transactions.participants.registry import Participant
 from coordination.transactions.stores.backends import store
 from coordination.transactions.stores.tables import Barrier, Branch
 from tests.support.databases import WITH_LEDGERS
-from tests.support.security.key_rotation import empty_stores, reencrypt, use_keys
+from tests.support.security.key_rotation import reencrypt
 from tests.support.transactions import ledger
 from tests.support.transactions.branch_modes import LITE, sqlite
 from tests.support.transactions.result_steps import (
@@ -42,7 +42,7 @@ from tests.support.transactions.result_steps import (
 from tests.support.transactions.saga_runs import by_workers, work_off
 from tests.support.unusual_arguments import TYPED
 
-__all__ = ["empty_stores", "no_calls", "use_keys"]
+__all__ = ["no_calls"]
 
 pytestmark = WITH_LEDGERS
 ordered = pytest.mark.parametrize("protocol", ["2pc", "saga"])

@@ -21,13 +21,11 @@ from coordination.transactions.execution import action_runner, worker
 from coordination.transactions.participants import breakers
 from coordination.transactions.stores.backends import store
 from coordination.transactions.stores.tables import Branch, Transaction
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.databases import WITH_LEDGERS
 from tests.support.transactions import ledger
 from tests.support.transactions.crashes.outages import out_of_reach
 from tests.support.transactions.recovery import begun, sweep, work_off
-
-__all__ = ["own_redis"]
 
 pytestmark = WITH_LEDGERS
 

@@ -15,13 +15,6 @@ from coordination import counter, distributed_transaction, queue
 from coordination.transactions.api import DistributedTransaction
 from coordination.transactions.observe.audit_queries import named
 from coordination.transactions.observe.verifier import AtomicityVerifier
-from tests.support.consensus.fixtures import (
-    _quorum_servers,
-    elect,
-    redis_quorum,
-    servers_of_quorum,
-    zookeeper_registers,
-)
 from tests.support.covering import Scenario, pairwise
 from tests.support.databases import ALIASES
 from tests.support.http.example_service import (
@@ -30,21 +23,11 @@ from tests.support.http.example_service import (
     started_service,
 )
 from tests.support.observing.till import held, till
-from tests.support.queues.stores import redis_queues
 from tests.support.transactions import broker, orders
 from tests.support.transactions.ledger import amount, prepared
 from tests.support.transactions.saga_runs import by_workers, sweep_until_it_ended
 
-__all__ = [
-    "_quorum_servers",
-    "elect",
-    "redis_queues",
-    "redis_quorum",
-    "routed_service",
-    "servers_of_quorum",
-    "started_service",
-    "zookeeper_registers",
-]
+__all__ = ["routed_service", "started_service"]
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),

@@ -4,10 +4,10 @@ import pytest
 
 from coordination.transactions import tasks
 from tests.support.databases import ALIASES
-from tests.support.http.peer_projects import begin, far_tables, ours, taken, their_project
-from tests.support.transactions.spans import Traced, forget, trace_of, traced
+from tests.support.http.peer_projects import begin, far_tables, taken, their_project
+from tests.support.transactions.spans import Traced, forget, trace_of
 
-__all__ = ["far_tables", "ours", "traced"]
+__all__ = ["far_tables"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -20,13 +20,10 @@ from coordination.transactions.participants import registry
 from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import ALIASES
-from tests.support.queues.stores import redis_queues
 from tests.support.threads import disconnected
 from tests.support.transactions import branch_modes, broker, ledger, saga_steps
 from tests.support.transactions.branch_modes import LITE, execute
 from tests.support.transactions.saga_steps import hooks, journal
-
-__all__ = ["redis_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

@@ -27,10 +27,8 @@ from tests.support.http.example_service import called
 from tests.support.http.scripted_service import scripted
 from tests.support.stack import WORKER, Stack
 from tests.support.transactions import broker, ledger, traced_bodies
-from tests.support.transactions.spans import Spans, Traced, forget, named, one, trace_of, traced
+from tests.support.transactions.spans import Spans, Traced, forget, named, one, trace_of
 from tests.support.waiting import until
-
-__all__ = ["traced"]
 
 pytestmark = WITH_LEDGERS
 

@@ -9,10 +9,8 @@ from coordination.transactions.observe.auditor import AtomicityAuditor
 from coordination.transactions.stores.tables import CommitRecord, Transaction
 from tests.support.databases import WITH_LEDGERS
 from tests.support.transactions.block.writes import committing_in_order
-from tests.support.transactions.crashes.outages import die_at
 from tests.support.transactions.ledger import execute
 
-__all__ = ["die_at"]
 pytestmark = WITH_LEDGERS
 
 BANKS = ("bank_a", "bank_b")

@@ -21,13 +21,10 @@ from tests.support.dashboard.users import signed_in, viewer
 from tests.support.databases import WITH_LEDGERS
 from tests.support.observing.observer_steps import run_sql
 from tests.support.observing.packing import contents, pack_and_prune, rows_in
-from tests.support.security.key_rotation import empty_stores, reencrypt, use_keys
+from tests.support.security.key_rotation import reencrypt
 from tests.support.transactions import ledger
-from tests.support.transactions.crashes.outages import die_at
 from tests.support.transactions.retention import FORMS, age, done, forget, judge, remembered
 from tests.support.waiting import until
-
-__all__ = ["die_at", "empty_stores", "use_keys"]
 
 pytestmark = WITH_LEDGERS
 

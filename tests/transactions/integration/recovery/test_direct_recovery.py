@@ -20,7 +20,6 @@ from tests.support.transactions.block.abandoned_commits import BANKS, UNDECIDED,
 from tests.support.transactions.block.writes import (
     four_ledgers,
     list_databases,
-    through_coordinator,
     unreachable,
     visible,
 )
@@ -28,7 +27,7 @@ from tests.support.transactions.ledger import execute, prepared
 from tests.support.transactions.recovery import begun
 from tests.support.waiting import until
 
-__all__ = ["four_ledgers", "through_coordinator"]
+__all__ = ["four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 ADMIN = "/admin/coordination/transaction/"

@@ -15,9 +15,6 @@ from coordination.transactions.recovery import orphans
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import WITH_LEDGERS
 from tests.support.transactions import broker, ledger
-from tests.support.transactions.orphans import without_foreign_holds
-
-__all__ = ["without_foreign_holds"]
 
 pytestmark = WITH_LEDGERS
 

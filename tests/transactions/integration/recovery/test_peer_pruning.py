@@ -16,7 +16,6 @@ from tests.support.http.peer_projects import (
     amounts,
     begin,
     far_tables,
-    ours,
     taken,
     their_project,
     work_off,
@@ -24,7 +23,7 @@ from tests.support.http.peer_projects import (
 from tests.support.transactions import ledger
 from tests.support.transactions.retention import age, forget, judge, left
 
-__all__ = ["far_tables", "ours"]
+__all__ = ["far_tables"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

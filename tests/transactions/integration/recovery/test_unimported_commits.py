@@ -34,10 +34,9 @@ from tests.support.transactions.block.abandoned_commits import (
 from tests.support.transactions.block.writes import four_ledgers, unreachable, visible
 from tests.support.transactions.crashes.grid_runner import _come_to
 from tests.support.transactions.ledger import execute, prepared
-from tests.support.transactions.orphans import without_foreign_holds
 from tests.support.waiting import until
 
-__all__ = ["four_ledgers", "without_foreign_holds"]
+__all__ = ["four_ledgers"]
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases="__all__"),
     pytest.mark.usefixtures("without_foreign_holds"),

@@ -6,7 +6,7 @@ from coordination.base.observer.records import Violation
 from coordination.transactions.recovery.pruner import RetainReason
 from coordination.transactions.recovery.unobserved_transactions import skip_audits
 from coordination.transactions.stores.tables import Transaction
-from tests.support.observing.event_cap import dropped, event_cap
+from tests.support.observing.event_cap import dropped
 from tests.support.observing.observing import an_observer, hold, move
 from tests.support.transactions import ledger
 from tests.support.transactions.retention import (
@@ -20,7 +20,7 @@ from tests.support.transactions.retention import (
     remembered,
 )
 
-__all__ = ["_nothing_seen", "event_cap"]
+__all__ = ["_nothing_seen"]
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),

@@ -19,12 +19,11 @@ from coordination.workers.beat_reports.repository import read_beats
 from coordination.workers.beat_reports.tables import CeleryBeat
 from tests.support.audit_log import outcomes
 from tests.support.beat_records import SteppedBeat, age_records
-from tests.support.connections.mariadb import DRIVER, mariadb
+from tests.support.connections.mariadb import DRIVER
 from tests.support.databases import ALIASES
 from tests.support.health import all_processes_running
 from tests.support.supervisor.projects import UserProject, in_background
 
-__all__ = ["mariadb"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 REASON = ("--reason", "It is gone for good.")

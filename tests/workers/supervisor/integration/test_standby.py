@@ -13,11 +13,8 @@ from coordination.workers.celery import standby
 from coordination.workers.celery.standby_board import StandbyBoard
 from coordination.workers.heartbeats.types import WaitingWorker
 from coordination.workers.supervisor.roles import Role, has_role
-from tests.support.connections.own_redis import own_redis
 from tests.support.dashboard.workers import forget_workers, known
 from tests.support.waiting import until
-
-__all__ = ["own_redis"]
 
 pytestmark = pytest.mark.slow
 

@@ -1,0 +1,5 @@
+"""Registers the shared fixtures that the tests in this folder use."""
+
+from tests.support.connections.own_redis import own_redis
+
+__all__ = ["own_redis"]

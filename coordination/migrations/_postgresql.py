@@ -10,6 +10,9 @@ _EXISTS = """
 SELECT EXISTS (SELECT FROM pg_class WHERE relname = %s AND relnamespace = n.oid)
     OR EXISTS (SELECT FROM pg_proc WHERE proname = %s AND pronamespace = n.oid)
 FROM pg_namespace n WHERE nspname = current_schema()"""
+_HAS_TABLE = """
+SELECT EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE relname = %s AND relkind IN ('r', 'p', 'v') AND nspname = current_schema())"""
 COPY_GRANTS = """
 DO $$ DECLARE
     g record;
@@ -43,10 +46,11 @@ def exists(schema_editor: BaseDatabaseSchemaEditor, *names: str) -> bool:
 
 def has_table(schema_editor: BaseDatabaseSchemaEditor, name: str) -> bool:
     """Like `exists`, but ignore a function of that name, such as `concord_queue_record`."""
-    if not exists(schema_editor, name):
-        return False
-    introspection = schema_editor.connection.introspection
-    return schema_editor.collect_sql or name in introspection.table_names(include_views=True)
+    if schema_editor.collect_sql or schema_editor.connection.vendor != "postgresql":
+        return exists(schema_editor, name)
+    with schema_editor.connection.cursor() as cursor:
+        cursor.execute(_HAS_TABLE, [name])
+        return bool(cursor.fetchone()[0])
 
 
 class RunPostgreSQL(RunSchemaCode):

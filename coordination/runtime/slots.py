@@ -5,7 +5,7 @@ from typing import Final
 _KEY: Final = 0
 
 
-class Slot[T]:
+class AtomicSlot[T]:
     """Empty, or has the first value that was offered. Each method is atomic without a lock.
 
     A lock could be left held by a signal handler's exception, or by a fork.

@@ -20,7 +20,6 @@ SENDERS = {
     "connections/django_db/lazy_transaction.py": 2,
     "connections/sqlite/django_file.py": 1,
     "connections/sqlite/sidecar.py": 2,
-    "locks/stores/sqlite/sidecar.py": 2,
     "transactions/block/prepared_branches.py": 1,
     # These begin COMMIT PREPARED, whose guards its PREPARE TRANSACTION has consumed.
     "transactions/branches/xa.py": 1,

@@ -104,6 +104,10 @@ class Suite:
         definitions, imports = self._read(module)
         if name in imports:
             yield from self._used_by(imports[name], seen)
+        elif name not in definitions and module.rpartition(".")[2].startswith("test_"):
+            for depth in range(2, module.count(".") + 1):  # it may be a registered fixture
+                folder = ".".join(module.split(".")[:depth])
+                yield from self._used_by(f"{folder}.conftest.{name}", seen)
         for node in (node for each in definitions.get(name, ()) for node in executed(each)):
             yield node
             match node:

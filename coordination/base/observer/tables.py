@@ -20,7 +20,7 @@ class Event(models.Model):
 
     In PostgreSQL, `concord_event` is a view of two tables: one with a row per event, and one with
     batches of events. A query for the events of one type decodes every batch of that type,
-    so Concord itself reads them through `observing.storage`.
+    so Concord itself reads them through `base.observer.storage`.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -28,7 +28,7 @@ from coordination.connections.redis.store import RedisStore, Script
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
 from coordination.runtime.process_identity import identity
-from coordination.runtime.slots import Slot
+from coordination.runtime.slots import AtomicSlot
 from coordination.runtime.wakeup import Wakeup, WakeupRegistry
 
 logger = logging.getLogger(__name__)
@@ -72,7 +72,7 @@ class RedisNotifier:
         _close(self._subscriptions)  # safe after a fork: the child sends nothing
         self._wakeups = WakeupRegistry()
         self._mutex = runtime.mutex()
-        self._reader: Slot[Wakeup] = Slot()
+        self._reader: AtomicSlot[Wakeup] = AtomicSlot()
         """Identifies the thread that reads the Pub/Sub connection, by that thread's `Wakeup`
         object.
 

@@ -14,7 +14,7 @@ from coordination.locks.client import caller_context, reuse
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.holds import Hold
 from coordination.locks.client.scopes import LockScope
-from coordination.runtime.slots import Slot
+from coordination.runtime.slots import AtomicSlot
 
 
 class OpenStatement(NamedTuple):
@@ -31,7 +31,7 @@ class WithStatements[G]:
         self._guard_commits = guard_commits
         self._statements: list[OpenStatement] = []
         """Innermost last. They nest only if the lock is reentrant."""
-        self._caller: Slot[str] = Slot()
+        self._caller: AtomicSlot[str] = AtomicSlot()
         """The caller whose statements use this object."""
         self._copies: dict[str, Self] = {}
 

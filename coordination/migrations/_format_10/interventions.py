@@ -49,7 +49,7 @@ INSERT INTO concord_intervention (event_id, object, name, action, actor, at, rea
 SELECT least(min(event_id), 0) - 1, %s, %s, %s, %s, %s, %s FROM concord_intervention"""
 
 
-class Event(NamedTuple):
+class OperatorEvent(NamedTuple):
     """The parts of an event that show an operator's action."""
 
     object: str
@@ -91,7 +91,7 @@ def collect_unprojected(using: str) -> None:
                 cursor.execute(_INSERT, [*key, min(at), storable(found.reason)])
 
 
-def group_events(events: Iterable[Event]) -> list[tuple[Intervention, list[datetime]]]:
+def group_events(events: Iterable[OperatorEvent]) -> list[tuple[Intervention, list[datetime]]]:
     """Return each action with the times of its events."""
     groups = []
     latest: dict[Intervention, list[datetime]] = {}
@@ -106,7 +106,7 @@ def group_events(events: Iterable[Event]) -> list[tuple[Intervention, list[datet
     return groups
 
 
-def _intervention_of(event: Event) -> Intervention | None:
+def _intervention_of(event: OperatorEvent) -> Intervention | None:
     """Return the action that has caused an event, if an operator has."""
     data = event.data
     details = said if isinstance(said := data.get("said"), Mapping) else data
@@ -131,24 +131,26 @@ def _intervention_of(event: Event) -> Intervention | None:
     return Intervention(event.object, event.name, action, actor, reason, call)
 
 
-def _from_row(object_type: str, kind: str, name: str, at: datetime, actor: str, data: str) -> Event:
+def _from_row(
+    object_type: str, kind: str, name: str, at: datetime, actor: str, data: str
+) -> OperatorEvent:
     if object_type == "queue":
         name = queue_key_of_event(name)
     elif object_type == "counter":
         name = counter_key(*parse_counter_key(name)[:2])
-    return Event(object_type, kind, name, at.astimezone(UTC), actor, json.loads(data))
+    return OperatorEvent(object_type, kind, name, at.astimezone(UTC), actor, json.loads(data))
 
 
-def _in_streams(before: datetime) -> Iterator[Event]:
+def _in_streams(before: datetime) -> Iterator[OperatorEvent]:
     for alias, at, lock in _read(lock_backends.event_sources(), before):
         name = key_of(alias, lock.resource.kind, lock.resource.name)
-        yield Event("lock", lock.what, name, at, "", lock.data)
+        yield OperatorEvent("lock", lock.what, name, at, "", lock.data)
     for alias, at, change in _read(counter_backends.event_sources(), before):
         data = {**change.note, "id": change.id}
-        yield Event("counter", change.kind, counter_key(alias, change.name), at, "", data)
+        yield OperatorEvent("counter", change.kind, counter_key(alias, change.name), at, "", data)
     for alias, at, change in _read(queue_backends.event_sources(), before):
         data = {**change.data, "op": change.op}
-        yield Event("queue", change.kind, queue_key(alias, change.queue), at, "", data)
+        yield OperatorEvent("queue", change.kind, queue_key(alias, change.queue), at, "", data)
 
 
 def _read(sources: list[Any], before: datetime) -> Iterator[tuple[str, datetime, Any]]:

@@ -38,7 +38,9 @@ ENGINES = [
     "coordination.health.doctor.database",
     "coordination.fencing.model",
     "coordination.versions.model",
-    "coordination.workers",
+    "coordination.workers.celery",
+    "coordination.workers.heartbeats",
+    "coordination.workers.supervisor",
     *(f"coordination.{each}.core.types" for each in ("locks", "queues", "transactions")),
 ]
 

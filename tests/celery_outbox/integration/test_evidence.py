@@ -317,8 +317,9 @@ def test_eviction_is_evidence_only_if_it_can_take_a_queue(
     assert row("vanished").reason == reason
 
 
-def test_loss_during_the_upgrade_is_evidence(outbox, shop):
-    CeleryBroker.objects.create(node=conf.current().node, server_id="earlier", loss_us=0)
+def test_loss_while_no_sweeper_runs_is_evidence(outbox, shop):
+    key = f"{conf.current().node}@{celery_addresses.of_app(current_app)}"
+    CeleryBroker.objects.create(node=key, server_id="earlier", loss_us=0)
     outbox.drop("lost")
 
     outbox.sweep_twice()

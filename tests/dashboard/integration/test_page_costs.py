@@ -35,7 +35,7 @@ EXTRA_ROWS_MAX = (LARGE - SMALL) // 2
 """A scan of one table's copies reads at least twice as many more. A changed plan reads fewer."""
 SHRUNK = 5
 LIMIT_NAME = re.compile(r"\w*(_ROWS|COUNT_MAX|_SCANNED|MARKERS_MAX|RECENT_INCIDENTS)")
-READERS = re.compile(r"dashboard\.|coordination\.(admin_base|\w+\.operator|transactions\.endings)")
+READERS = re.compile(r"dashboard\.|coordination\.(base\.admin|\w+\.operator|transactions\.endings)")
 WITHOUT_QUERIES = {"asset", "favicon", "lab", "login"}
 SEARCHES = {"find", "palette"}
 

@@ -399,7 +399,7 @@ def test_pause_survives_deploys_and_no_run_is_made_up(anywhere, deploy, set_cloc
     assert len(runs(anywhere)) == 1
 
 
-def test_pause_stops_a_sweeper_that_has_read_the_row_or_knows_no_pauses(database, deploy):
+def test_pause_stops_a_sweeper_that_has_read_the_row(database, deploy):
     scheduler = deploy(database)
     miss_many_runs(database)
     row = ScheduleRow.objects.get()
@@ -407,8 +407,8 @@ def test_pause_stops_a_sweeper_that_has_read_the_row_or_knows_no_pauses(database
     declared, using = status.find(row.name)
 
     assert repository.enqueue_due(row, declared, at_us=2, using=using) is None
-    assert count_runs_after_due_time(scheduler, database) == 0
     assert not shown().is_overdue
+    assert count_runs_after_due_time(scheduler, database) == 0
 
 
 @pytest.mark.parametrize("path", ["nightly", task_bodies.add])

@@ -70,16 +70,20 @@ def account() -> Account:
     return row
 
 
+def hidden_fields(client, url):
+    return dict(re.findall(rf'name="([\w-]*{DIGEST_FIELD})" value="(\w+)"', client.get(url).text))
+
+
 def stands() -> list[tuple[str, int, int]]:
     return list(Account.objects.order_by("name").values_list("name", "balance", "fence_token"))
 
 
 def test_admin_save_keeps_the_stored_token(client: Client) -> None:
-    row = account()
+    url = f"/admin/guarded/account/{account().pk}/change/"
+    form = {"name": "b", "balance": 2}
 
-    page = client.post(f"/admin/guarded/account/{row.pk}/change/", {"name": "b", "balance": 2})
-
-    assert page.status_code == 302
+    assert "was changed after you opened the page" in client.post(url, form).text
+    assert client.post(url, form | hidden_fields(client, url)).status_code == 302
     assert stands() == [("b", 2, 5)]
 
 
@@ -106,8 +110,9 @@ def test_write_between_the_admins_read_and_its_save_is_not_undone(client):
         post_init.disconnect(write, sender=Account)
         at_once(lambda: Account.objects.fenced(6).update(balance=2))
 
+    form = {"name": "b", "balance": 1} | hidden_fields(client, url)
     post_init.connect(write, sender=Account)
-    assert "Nothing was saved" in client.post(url, {"name": "b", "balance": 1}).text
+    assert "Nothing was saved" in client.post(url, form).text
     assert stands() == [("a", 2, 6)]
 
 
@@ -154,12 +159,13 @@ def test_admin_handles_inlines_and_cascades(client: Client) -> None:
         "accounts-1-owner": str(owner.pk),
         "accounts-1-name": "new",
     }
-    page = client.post(f"/admin/guarded/owner/{owner.pk}/change/", form)
+    url = f"/admin/guarded/owner/{owner.pk}/change/"
+    page = client.post(url, form | hidden_fields(client, url))
     assert page.status_code == 302
     assert stands() == [("b", 1, 5), ("new", 0, 0)]
 
     form |= {"accounts-0-DELETE": "on", "accounts-TOTAL_FORMS": "1"}
-    client.post(f"/admin/guarded/owner/{owner.pk}/change/", form)
+    client.post(url, form | hidden_fields(client, url))
     assert stands() == [("new", 0, 0)]
     client.post(f"/admin/guarded/owner/{owner.pk}/delete/", {"post": "yes"})
     assert stands() == []

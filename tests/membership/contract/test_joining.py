@@ -47,7 +47,7 @@ def test_epoch_increases_exactly_when_the_members_change(made: Make) -> None:
     ):
         change()
         epochs.append(one.ring().epoch)
-        one.beat()
+        one.heartbeat()
         assert one.ring().epoch == epochs[-1]
 
     assert epochs == sorted(set(epochs))

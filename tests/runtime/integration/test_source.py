@@ -87,7 +87,7 @@ def test_threads_that_start_on_demand_use_the_shared_class():
     assert found <= {
         "alerts/delivery.py",
         "alerts/mail.py",
-        "beats/reporter.py",
+        "workers/beat_reports/reporter.py",
         "celery_outbox/relay.py",
         "celery_outbox/worker/recorder.py",
         "celery_outbox/worker/reporter.py",
@@ -96,11 +96,11 @@ def test_threads_that_start_on_demand_use_the_shared_class():
         "connections/thread_pools.py",
         "connections/zookeeper/kazoo_handler.py",
         "connections/zookeeper/store.py",
-        "doctor/runner.py",
+        "health/doctor/runner.py",
         "membership/client/heartbeat_thread.py",
         "migrations/_build_monitor.py",
         "migrations/_open_commits.py",
-        "observing/pipeline.py",
+        "base/observer/pipeline.py",
         "overview/background_reads.py",
         "queues/client/execution/process_pool.py",
         "queues/client/execution/workers.py",
@@ -108,7 +108,7 @@ def test_threads_that_start_on_demand_use_the_shared_class():
         "transactions/deciding/healing.py",
         "transactions/deciding/pruning.py",
         "transactions/execution/worker_batch.py",
-        "workers/neighbours.py",
+        "workers/heartbeats/neighbours.py",
     }
 
 

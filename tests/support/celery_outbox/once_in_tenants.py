@@ -48,8 +48,8 @@ def run(task_id, *schemas):
 
 
 @contextmanager
-def old_run(task_id):
-    """Claim a task as 0.8.0 does in every schema, and commit at the end of the block."""
+def shared_run(task_id):
+    """Claim a task for every schema, and commit at the end of the block."""
     from coordination.queues.inbox import repository
 
     key = repository.key_of("celery shop.credit 0 []", task_id)
@@ -62,32 +62,26 @@ def each_schema_has_its_own_record():
         assert run(schemas[0], *schemas, *schemas) == (schemas * 2, schemas)
 
 
-def old_record_counts_in_every_schema():
-    with old_run("old"):
+def shared_record_counts_in_every_schema():
+    with shared_run("old"):
         pass
     assert run("old", "north", "shared") == ([None, None], [])
 
 
-def old_worker_does_not_repeat_a_tenants_task():
-    run("new", "north")
-    with old_run("new") as claim:
-        assert claim == "done"
-
-
-def tenants_task_waits_for_an_old_worker():
+def tenants_task_waits_for_a_shared_run():
     from coordination.celery_outbox.once.running import _OnceRun
 
-    block = old_run("in flight")
-    with ThreadPoolExecutor(1) as old_worker:
-        old_worker.submit(block.__enter__).result()
+    block = shared_run("in flight")
+    with ThreadPoolExecutor(1) as other_worker:
+        other_worker.submit(block.__enter__).result()
 
         def commit(*_):
-            old_worker.submit(block.__exit__, None, None, None).result()
+            other_worker.submit(block.__exit__, None, None, None).result()
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(_OnceRun, "_wait_for_other_run", commit)
             assert run("in flight", "north") == ([None], [])
-        old_worker.submit(connections.close_all)
+        other_worker.submit(connections.close_all)
 
 
 def tenant_that_an_earlier_task_has_left_selected_repeats_nothing():
@@ -135,9 +129,8 @@ def main():
     call_command("makemigrations", "shop", "tenants", verbosity=0)
     call_command("migrate_schemas", shared=True, verbosity=0)
     each_schema_has_its_own_record()
-    old_record_counts_in_every_schema()
-    old_worker_does_not_repeat_a_tenants_task()
-    tenants_task_waits_for_an_old_worker()
+    shared_record_counts_in_every_schema()
+    tenants_task_waits_for_a_shared_run()
     records_are_shortened_from_any_thread()
     tenant_that_an_earlier_task_has_left_selected_repeats_nothing()
     task_that_selects_no_tenant_is_not_repeated_in_a_leftover_one()

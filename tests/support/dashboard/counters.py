@@ -21,7 +21,7 @@ from tests.support.dashboard.users import make_user
 from tests.support.observing.observer_steps import observer_of
 
 STORE = "database"
-OPERATOR = ("delete_counter", "resolve_transaction", "change_counterrecord", "delete_counterrecord")
+OPERATOR = ("delete_counter", "acknowledge_violation", "adjust_counter", "reset_counter")
 
 
 def counter_operator(name: str = "cora") -> Any:

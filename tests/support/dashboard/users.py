@@ -165,7 +165,14 @@ def viewer(name: str = "vera") -> User:
 
 def operator(name: str = "otto") -> User:
     """Create a user who may resolve transactions."""
-    return make_user(name, "view_transactionrecord", "resolve_transaction", is_staff=True)
+    return make_user(
+        name,
+        "view_transactionrecord",
+        "resolve_transaction",
+        "retry_transaction",
+        "acknowledge_violation",
+        is_staff=True,
+    )
 
 
 def signed_in(user: User) -> Client:

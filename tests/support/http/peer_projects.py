@@ -96,7 +96,7 @@ def far_tables(transactional_db: None) -> Iterator[None]:
                 "bank_b", "DROP FUNCTION concord_claim_work, concord_await_votes, concord_snapshots"
             )
             with connections["bank_b"].schema_editor() as editor:
-                RESULTS_MIGRATION.restore(None, editor)
+                RESULTS_MIGRATION.drop(None, editor)
                 for migration in reversed(EVENT_MIGRATIONS):
                     migration.drop(None, editor)
             ledger.execute("bank_b", NO_FUNCTIONS)

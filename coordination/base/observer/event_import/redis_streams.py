@@ -1,7 +1,7 @@
 """Reads a Redis store's state-change events, so that the observer process can import them.
 
 Each shard has one Redis stream, whose oldest entries are trimmed: by the writers at a cap, and by
-the observers once they are imported (see `observing.trimming`).
+the observers once they are imported (see `base.observer.trimming`).
 """
 
 from __future__ import annotations

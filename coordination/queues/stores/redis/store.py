@@ -53,7 +53,7 @@ from coordination.queues.stores.redis.keys import (
 )
 from coordination.queues.stores.redis.scripts import LUA, SCRIPT_NAMES
 from coordination.runtime.retry import retry_if_unknown
-from coordination.runtime.slots import Slot
+from coordination.runtime.slots import AtomicSlot
 from coordination.runtime.wakeup import Wakeup
 
 _LEASE_EXPIRED = result_codes.encode_error(result_codes.LEASE_EXPIRED_ERROR)
@@ -73,7 +73,7 @@ class RedisQueues(DeclaringStore):
         self.deadline_ms = store.deadline_ms
         self._store = store
         self._node = node
-        self._notifier_slot: Slot[RedisNotifier] = Slot()
+        self._notifier_slot: AtomicSlot[RedisNotifier] = AtomicSlot()
         """This process's pub/sub notifier, once it has been created."""
         self._scripts = {name: store.script(LUA.source(name)) for name in SCRIPT_NAMES}
 

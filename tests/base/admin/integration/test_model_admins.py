@@ -34,7 +34,16 @@ def gid():
 
 @pytest.fixture
 def operator():
-    return signed_in(make_user("op", "view_transaction", "resolve_transaction", is_staff=True))
+    return signed_in(
+        make_user(
+            "op",
+            "view_transaction",
+            "resolve_transaction",
+            "retry_transaction",
+            "acknowledge_violation",
+            is_staff=True,
+        )
+    )
 
 
 def url(page, gid):

@@ -267,15 +267,6 @@ def test_async_caller_reads_results():
     assert [asyncio.run(run())] == values_of("make")
 
 
-def test_early_requests_run_nothing():
-    with by_workers(participants="test.*"), handed_over() as tx:
-        step = tx.enlist(echo, value=tx.enlist(prepared))
-
-    assert store().claim(tx.gid, [2]) == []
-    work_off()
-    assert [step.result(wait=0)] == values_of("make")
-
-
 @pytest.mark.slow
 def test_results_are_encrypted_and_follow_a_key_rotation(use_keys, empty_stores):
     def run():

@@ -1,10 +1,7 @@
 """The events and records of audited transactions are packed, and keep serving their readers."""
 
-from importlib import import_module
-
 import pytest
 from django.core.management import CommandError, call_command
-from django.db import connection, transaction
 
 from coordination.base.observer.event_log import EventLog
 from coordination.base.observer.rebuild import rebuild
@@ -188,15 +185,3 @@ def test_packed_arguments_are_encrypted_rotated_and_decrypted_in_place(use_keys)
     reencrypt()
 
     assert (contents(Event), rows_in("event_row")) == (before, [0])
-
-
-def test_reverse_migration_turns_the_history_into_rows():
-    packed()
-    events, records = contents(Event, TransactionRecord)
-    migration = import_module("coordination.migrations.0057_packed_history")
-    with transaction.atomic():
-        with connection.schema_editor() as editor:
-            migration.unpack(None, editor)
-        assert list(TransactionRecord.unpacked.order_by("pk").values()) == records
-        assert (contents(Event), rows_in("event_batch")) == ([events], [0])
-        transaction.set_rollback(True)

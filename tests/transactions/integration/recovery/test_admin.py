@@ -89,7 +89,9 @@ def test_actions_need_the_permission_to_resolve(undecided: Transaction) -> None:
 
 
 def test_an_action_asks_for_a_reason_before_it_acts(undecided: Transaction) -> None:
-    client = operator("view_transaction", "resolve_transaction")
+    client = operator(
+        "view_transaction", "resolve_transaction", "retry_transaction", "acknowledge_violation"
+    )
 
     asked = act(client, "abort_in_doubt", undecided)
     short = act(client, "abort_in_doubt", undecided, confirmed="yes", reason="because")
@@ -102,7 +104,9 @@ def test_an_action_asks_for_a_reason_before_it_acts(undecided: Transaction) -> N
 
 
 def test_abort_goes_through_the_register_and_is_recorded(undecided: Transaction) -> None:
-    client = operator("view_transaction", "resolve_transaction")
+    client = operator(
+        "view_transaction", "resolve_transaction", "retry_transaction", "acknowledge_violation"
+    )
 
     act(client, "abort_in_doubt", undecided, confirmed="yes", reason=REASON)
 
@@ -113,7 +117,9 @@ def test_abort_goes_through_the_register_and_is_recorded(undecided: Transaction)
 
 
 def test_commit_with_missing_votes_is_rejected(undecided: Transaction) -> None:
-    client = operator("view_transaction", "resolve_transaction")
+    client = operator(
+        "view_transaction", "resolve_transaction", "retry_transaction", "acknowledge_violation"
+    )
 
     page = act(client, "commit_in_doubt", undecided, confirmed="yes", reason=REASON)
 
@@ -127,7 +133,9 @@ def test_concurrent_decision_is_kept_and_reported() -> None:
         tx.enlist("test.a.add", cents=-1)
         tx.enlist("test.b.add", cents=1)
     row = Transaction.objects.get(gid=tx.gid)
-    client = operator("view_transaction", "resolve_transaction")
+    client = operator(
+        "view_transaction", "resolve_transaction", "retry_transaction", "acknowledge_violation"
+    )
 
     page = act(client, "abort_in_doubt", row, confirmed="yes", reason=REASON)
 
@@ -138,7 +146,9 @@ def test_concurrent_decision_is_kept_and_reported() -> None:
 
 def test_retry_now_makes_every_unfinished_branch_due(undecided: Transaction) -> None:
     Branch.objects.filter(transaction=undecided).update(next_at="2100-01-01T00:00:00Z")
-    client = operator("view_transaction", "resolve_transaction")
+    client = operator(
+        "view_transaction", "resolve_transaction", "retry_transaction", "acknowledge_violation"
+    )
 
     act(client, "retry_now", undecided, confirmed="yes", reason=REASON)
 

@@ -4,7 +4,6 @@ They precede the migration that changes the database's format, and can be repeat
 today's format therefore proves that the project's other stores were converted too.
 """
 
-import sqlite3
 import sys
 from collections.abc import Sequence
 from functools import partial
@@ -38,6 +37,8 @@ def prepare(*, using: str, plan: Plan = (), **_: Any) -> None:
     is_upgrade = FIRST_MIGRATION not in planned and any(it <= FORMAT_MIGRATION for it in planned)
     if not is_upgrade or not _is_real_site(using):
         return
+    import sqlite3  # which the start of a project must not load
+
     from coordination.management import old_processes
 
     try:
@@ -79,7 +80,7 @@ def _convert_stores(using: str) -> None:
     is_coordinator = using == settings.transactions.using
     for store in settings.stores.values():
         technology = registry.technology_of(store)
-        if technology == "sqlite" and store.using == using:
+        if technology == "sqlite" and (is_coordinator or store.using == using):
             lock_file.merge_old_file(store)
         elif technology == REDIS and is_coordinator:
             sys.stderr.writelines(f"{note}\n" for note in _convert_redis(store))

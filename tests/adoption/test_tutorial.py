@@ -69,6 +69,7 @@ def environment(package_url):
         "PATH": os.pathsep.join(
             [str(Path(sys.executable).resolve().parent), str(binaries.postgresql()), os.defpath]
         ),
+        "PIP_COMPILE": "0",  # most of the installed modules are never imported
         "PIP_CONSTRAINT": str(PINS),
         "UVICORN_LOG_LEVEL": "warning",
         "PGHOST": database.hostname,

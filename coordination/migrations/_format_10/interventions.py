@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from django.db import connections, transaction
 
+from coordination import registry
 from coordination.counters.core.events import change_kind, counter_key, parse_counter_key
 from coordination.counters.core.types import DELETED
 from coordination.counters.stores import backends as counter_backends
@@ -153,9 +154,17 @@ def _in_streams(before: datetime) -> Iterator[OperatorEvent]:
         yield OperatorEvent("queue", change.kind, queue_key(alias, change.queue), at, "", data)
 
 
+def _has_tables(source: Any) -> bool:
+    """Return False for a SQLite store that is new in this deploy, and so has no events."""
+    store = registry.settings_of(source.alias)
+    if registry.technology_of(store) != "sqlite":
+        return True
+    return "concord_counter_event" in connections[store.using].introspection.table_names()
+
+
 def _read(sources: list[Any], before: datetime) -> Iterator[tuple[str, datetime, Any]]:
     """Yield each store's alias with its events, from the oldest up to a time."""
-    for source in sources:
+    for source in filter(_has_tables, sources):
         after = dict.fromkeys(range(source.shards), 0)
         while after:
             for shard, page in source.read(after, limit=PAGE_EVENTS).items():

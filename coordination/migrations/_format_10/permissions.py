@@ -38,7 +38,7 @@ def convert(apps: Any, using: str) -> None:
         model = apps.get_model("auth", "Permission")
     except LookupError:
         return
-    if using in tenants.current() or not router.allow_migrate_model(using, model):
+    if not router.allow_migrate_model(using, model):
         return
     labels = {each.codename: each.label for each in PERMISSIONS}
     own = model.objects.using(using).filter(content_type__app_label="coordination")
@@ -51,15 +51,17 @@ def convert(apps: Any, using: str) -> None:
             if codename not in labels
             and codename in {f"{action}_{model_name}" for action in _DEFAULT_ACTIONS}
         }
-        if not obsolete or not labels.keys() <= keys.keys():
+        # A tenant's own copies allow nothing, because Concord's pages open in the public schema.
+        is_tenant = using in tenants.current()
+        if not obsolete or not (is_tenant or labels.keys() <= keys.keys()):
             return
         references = list(_references(model, using))
-        for old, new in _replacements(keys):
+        for old, new in () if is_tenant else _replacements(keys):
             for reference in references:
                 _copy_grants(reference, keys[old], keys[new], using)
         _delete(model, references, list(obsolete.values()), using)
-        for codename, label in labels.items():
-            own.filter(pk=keys[codename]).update(name=label)
+        for codename in labels.keys() & keys.keys():
+            own.filter(pk=keys[codename]).update(name=labels[codename])
 
 
 def _replacements(existing: dict[str, int]) -> Iterator[tuple[str, str]]:

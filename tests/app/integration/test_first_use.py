@@ -111,8 +111,7 @@ found = {
     for receiver in signal._live_receivers(None)
 }
 assert found >= {
-    "broker_liveness", "celery_heartbeat", "celery_integration", "celery_worker",
-    "connection_reuse", "default_routes",
+    "broker_liveness", "heartbeat", "hooks", "worker", "connection_reuse", "default_routes",
 }, found
 """
 NEW_APP = "from celery import Celery; app = Celery('shop', broker='memory://')"

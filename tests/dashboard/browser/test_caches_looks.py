@@ -3,6 +3,7 @@
 import secrets
 
 import pytest
+from django.db.models.functions import Now
 from playwright.sync_api import expect
 
 from coordination.caches.observe.records import CacheRecord
@@ -49,6 +50,7 @@ def test_one_cache(web: Web, open_tab: OpenTab, rates: CacheRecord) -> None:
         expect(page.locator("#invalidate-submit")).to_have_text("Invalidate the prefix")
         take(page, "cache-invalidate")
         page.keyboard.press("Escape")
+        CacheRecord.objects.update(seen_at=Now())  # no auditor runs, so the records age
         live(page, "/caches/prices/")
         expect(page.locator("#sentence")).to_contain_text("news of it never came")
         take(page, "cache-disputed")

@@ -110,6 +110,11 @@ for reason, count in (("projected already", 1), ("not yet projected", 2)):
 
 def test_actions_of_the_first_release_reach_the_audit_log_once(bare_project):
     Release(bare_project, "0.1.0").run(ACT_IN_FIRST_RELEASE)
+    bare_project.settings["DATABASES"]["new"] = {
+        "ENGINE": "django.db.backends.sqlite3",
+        "NAME": "new",
+    }
+    bare_project.settings["COORDINATION"]["STORES"]["new"] = {"BACKEND": "database", "USING": "new"}
 
     printed = bare_project.python("-m", "django", "migrate").stderr
 
@@ -184,3 +189,31 @@ def test_every_user_and_group_has_the_same_rights_after_the_upgrade(bare_project
         ON t.id = content_type_id WHERE app_label = 'coordination'"""
     expected = {each.codename: each.label for each in PERMISSIONS}
     assert dict(sql(bare_project, own)) == expected | {"of_the_site": "The site's own"}
+
+
+IN_TENANT = """
+from django.contrib.auth.models import Permission
+from django.contrib.contenttypes.models import ContentType
+from django.core.management import call_command
+from django_tenants.utils import get_tenant_model, schema_context
+call_command("makemigrations", "shop", "tenants", verbosity=0)
+call_command("migrate_schemas", shared=True, verbosity=0)
+get_tenant_model()(schema_name="acme").save(verbosity=0)
+old = Permission.objects.filter(codename="change_lockrecord")
+with schema_context("acme"):
+    kind, _ = ContentType.objects.get_or_create(app_label="coordination", model="lockrecord")
+    Permission.objects.create(content_type=kind, codename="change_lockrecord")
+call_command("migrate_schemas", tenant=True, verbosity=0)
+with schema_context("acme"):
+    assert not old.exists()
+"""
+
+
+@pytest.mark.usefixtures("migrated")
+def test_tenant_loses_its_copies_of_the_old_permissions(project):
+    project.use_tenants()
+    for apps in ("INSTALLED_APPS", "SHARED_APPS", "TENANT_APPS"):
+        project.settings[apps].append("django.contrib.auth")
+    project.settings["TENANT_APPS"].append("django.contrib.contenttypes")
+
+    project.python("-c", START + IN_TENANT)

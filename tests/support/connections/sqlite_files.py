@@ -7,14 +7,14 @@ from django.core.management import call_command
 from django.db import connections, router
 
 _templates: dict[tuple[object, ...], bytes] = {}
-"""The contents of a migrated file, by alias and set of tables."""
+"""The contents of a migrated file, by its set of tables."""
 
 
 def migrate(alias: str) -> None:
     """Create Concord's tables in a new database, as `migrate` would."""
     models = apps.get_app_config("coordination").get_models()
     # A test's settings may make the alias a store, which has more tables.
-    key = (alias, *[router.allow_migrate_model(alias, model) for model in models])
+    key = tuple(router.allow_migrate_model(alias, model) for model in models)
     file = Path(connections[alias].settings_dict["NAME"])
     if key in _templates:
         file.write_bytes(_templates[key])

@@ -47,7 +47,7 @@ OPTIONS = ("counter", "amount", "using", "initial", "minimum", "maximum", "shard
 LIFTED = {"minimum": -INTEGER_MAX, "maximum": INTEGER_MAX}
 """What stands for a lifted bound in a branch's arguments, where None means the saved bound.
 
-A worker of 0.9 can run such a branch too. In return, a transaction cannot remove a bound.
+A transaction therefore cannot remove a bound.
 """
 
 

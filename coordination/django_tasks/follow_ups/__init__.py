@@ -2,5 +2,5 @@
 
 Each is enqueued in the transaction that records it as enqueued, so exactly once. Whether it is due
 is read from the tasks' rows, and never from an event. The sweeper can therefore make up for a
-process that died in between, or for a worker of Concord 0.7, which knows of neither.
+process that died in between.
 """

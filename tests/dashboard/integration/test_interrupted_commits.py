@@ -4,7 +4,6 @@ import pytest
 from django.core.management import call_command
 from django.db.models import Sum
 
-from coordination.base.observer.records import Violation
 from coordination.runtime.process_identity import identity
 from coordination.transactions import operations
 from coordination.transactions.deciding import pruning, recovery
@@ -17,7 +16,12 @@ from dashboard.format.humanize import span
 from tests.support.dashboard.users import signed_in, viewer
 from tests.support.transactions.block.abandoned_commits import DECIDED, UNDECIDED, abandon, pay
 from tests.support.transactions.block.callers import at_step
-from tests.support.transactions.block.writes import assert_audited, elsewhere, four_ledgers
+from tests.support.transactions.block.writes import (
+    assert_audited,
+    atomicity_violations,
+    elsewhere,
+    four_ledgers,
+)
 from tests.support.transactions.ledger import execute, prepared
 from tests.support.waiting import pass_time
 
@@ -203,7 +207,7 @@ def test_violation_is_no_plain_commit_even_once_acknowledged(tmp_path, is_found_
         gid = abandon(DECIDED, tmp_path)
         by_hand("ROLLBACK")
     observe()
-    assert Violation.objects.get().gid == gid
+    assert atomicity_violations().get().gid == gid
     operations.acknowledge(gid, actor="ada", reason="the money was paid back")
 
     response = page("/commit-summary/")

@@ -150,8 +150,10 @@ LIST_RIGHTS = """
 import json, pathlib, types
 from django.contrib import admin
 from django.contrib.auth.models import User
-from coordination.security.audit import permissions
+from importlib import import_module, util
 
+package = "security.audit" if util.find_spec("coordination.base") else "audit"
+permissions = import_module(f"coordination.{package}.permissions")
 may_view = getattr(permissions, "may_view", lambda user, permission: permission.is_held_by(user))
 pages = [it for it in admin.site._registry.values() if it.opts.app_label == "coordination"]
 rights = {}

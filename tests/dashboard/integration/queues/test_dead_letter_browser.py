@@ -156,9 +156,6 @@ def test_an_action_covers_what_matched_when_its_dialog_opened(client, q, verb):
     assert signed_in(viewer()).post(url(q, "apply"), form).status_code == 403
     client.post(url(q, "apply"), form)
     row = operations.stop_bulk(QueueSweep.objects.get().op, actor="quinn")
-    # An earlier release, which knows only this cursor, must not take the other messages.
-    holder = queue(f"{q.name}.dlq", using=q.store.alias).declared
-    assert q.store.purge(holder, op="old", limit=9, cursor=row.cursor, metadata={}).done == 0
     assert runner.resume(row.op)
     finish()
     until(lambda: (q.stats().dead, q.stats().ready) == (3, 3 if verb == "redrive" else 0))

@@ -16,9 +16,9 @@ PAGES = ("/locks/", "/metrics", "/admin/coordination/lockrecord/")
 AUDIT_PAGES = ("/interventions/", "/interventions/?format=csv", "/admin/coordination/auditentry/")
 
 
-class LegacyBackend(BaseBackend):
+class DirectoryBackend(BaseBackend):
     def has_perm(self, user_obj, perm, obj=None):
-        return perm in {"coordination.view_transactionrecord", "coordination.change_cacherecord"}
+        return perm in {"coordination.view_transactionrecord", "coordination.flush_cache"}
 
 
 @pytest.fixture(autouse=True)
@@ -109,10 +109,10 @@ def test_group_opens_the_pages_and_only_auditors_open_the_audit_log(group):
 
 
 @pytest.mark.slow
-def test_old_codenames_work_when_another_backend_grants_them(settings):
+def test_permissions_work_when_another_backend_grants_them(settings):
     settings.AUTHENTICATION_BACKENDS = [
         *settings.AUTHENTICATION_BACKENDS,
-        f"{__name__}.LegacyBackend",
+        f"{__name__}.DirectoryBackend",
     ]
     client = signed_in(User.objects.create(username="ada", is_staff=True))
 

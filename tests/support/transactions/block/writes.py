@@ -120,6 +120,11 @@ def visible(*aliases):
     return elsewhere(lambda: [amount(using) for using in aliases])
 
 
+def atomicity_violations():
+    """Leave out what an observer has found in the shared Redis, which other tests have written."""
+    return Violation.objects.filter(verdict="atomicity")
+
+
 def assert_audited():
     """Assert that every transaction has ended, and that the auditor finds them atomic."""
 
@@ -134,6 +139,6 @@ def assert_audited():
     auditor = AtomicityAuditor("default", node=conf.current().node)
     while auditor.step():
         pass
-    violations = list(Violation.objects.values_list("sentence"))
+    violations = list(atomicity_violations().values_list("sentence"))
     assert violations == [], violations
     assert Verdict.objects.get(name="atomicity").checked == Transaction.objects.count()

@@ -24,11 +24,9 @@ def check_servers(
         return []
     if not databases:
         return []
-    from coordination.health.doctor import database as database_probe
-
     messages: list[CheckMessage] = []
     for alias in databases:
-        messages += _check_database(alias, database_probe.roles_of(alias))
+        messages += _check_database(alias)
     for store in settings.stores.values():
         if is_redis(store.location):
             from coordination.health.doctor import redis as redis_probe
@@ -56,10 +54,10 @@ def check_prepared_transactions(
         return []
 
 
-def _check_database(alias: str, needs: frozenset[str]) -> Sequence[CheckMessage]:
+def _check_database(alias: str) -> Sequence[CheckMessage]:
     from coordination.health.doctor import database as database_probe
 
-    messages = database_probe.probe(alias, needs).messages
+    messages = database_probe.probe(alias, database_probe.roles_of(alias)).messages
     lacks_tables = any(message.id == database_probe.MISSING_SCHEMA_ID for message in messages)
     if not lacks_tables or not database_probe.unapplied_migrations(connections[alias]):
         return messages

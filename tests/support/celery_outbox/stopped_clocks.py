@@ -114,7 +114,7 @@ class StoppedOutbox:
 
     def purge(self):
         with broker.queues() as client:
-            client.delete(*client.keys(f"{self.shop.queue}*"))
+            client.delete(self.shop.queue, *client.keys(f"{self.shop.queue}*"))
 
     def see_worker(self, name="live", *, up_us=DAY_US, is_receiving=True, **fields):
         sighting = WorkerSighting(worker=name, up_us=up_us, is_receiving=is_receiving, **fields)

@@ -44,7 +44,7 @@ setup: $(VENV)/.development ## Create .venv with everything pinned that developm
 up: $(VENV)/.runtime ## Run everything here: servers, web, workers, demo (PORT=8000)
 	@exec $(PYTHON) -m config.up --parent $$PPID
 
-test: test-servers ## Run the static checks and the core tests on real servers, in 9 to 13 minutes
+test: test-servers ## Run the static checks and the core tests on real servers, in 9 to 14 minutes
 	@$(MAKE) --no-print-directory static-checks
 	$(BIN)/pytest --tier core -n auto --shares -m "not alone"
 

@@ -1,6 +1,6 @@
 """Adds the audit log, and the triggers that make it append-only.
 
-Earlier interventions are copied into it after `migrate`, by `coordination.security.audit.importer`.
+Migration 0106 copies earlier interventions into it.
 """
 
 from pathlib import Path

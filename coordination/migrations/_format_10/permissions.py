@@ -1,6 +1,6 @@
 """Deletes the permissions that nothing checks, after giving their holders the ones that replace them.
 
-This is no migration, because `django.contrib.auth` is optional. It is one transaction, and has
+This is not a migration, because `django.contrib.auth` is optional. It is one transaction, and has
 nothing to do once the old permissions are gone. Until then, their holders lack the new ones.
 """
 
@@ -33,7 +33,7 @@ _DEFAULT_ACTIONS: Final = ("add", "change", "delete", "view")
 
 
 def convert(apps: Any, using: str) -> None:
-    """Convert the permissions in one database. Today's must exist there already."""
+    """Convert the permissions in one database. Django must have created the new ones there."""
     try:
         model = apps.get_model("auth", "Permission")
     except LookupError:

@@ -30,7 +30,7 @@ def current() -> Settings:
         ImproperlyConfigured: COORDINATION is invalid. The message names the key, value and rule.
     """
     try:
-        return _parse()
+        return _repeat_if_changed(_parse)
     except SettingsError as error:
         raise ImproperlyConfigured(str(error)) from None
 
@@ -98,6 +98,8 @@ def _uses_a_cache() -> bool:
 
 
 _on_change: list[Callable[[], object]] = [current.cache_clear]
+_generation = 0
+"""Increases just before each callback of `_on_change` runs."""
 
 
 def when_changed(callback: Callable[[], object]) -> None:
@@ -111,15 +113,35 @@ def cached[T](function: Callable[..., T]) -> Callable[..., T]:
     Threads that make the first call together, which may import a store, all get the same result.
     """
     results: dict[tuple[object, ...], T] = {}
-    cached_function = cache(wraps(function)(lambda *key: results.setdefault(key, function(*key))))
+
+    @cache
+    @wraps(function)
+    def cached_function(*key: object) -> T:
+        return _repeat_if_changed(lambda: results.setdefault((_generation, *key), function(*key)))
+
     when_changed(results.clear)
     when_changed(cached_function.cache_clear)
     return cached_function
 
 
+def _repeat_if_changed[T](compute: Callable[[], T]) -> T:
+    """Call `compute` again if COORDINATION changed during the call.
+
+    Otherwise a background thread could put a result of the old settings into a cache that the
+    change has just cleared.
+    """
+    while True:
+        generation = _generation
+        result = compute()
+        if generation == _generation:
+            return result
+
+
 def _changed(*, setting: str, **_: object) -> None:
+    global _generation  # noqa: PLW0603 - the settings belong to the process
     if setting == "COORDINATION" or (setting == "CACHES" and _uses_a_cache()):
         for callback in _on_change:
+            _generation += 1
             callback()
 
 

@@ -6,7 +6,7 @@ An option takes the first of these values:
 2. the one that `queue()` or `redeclare()` has saved;
 3. the default, from the settings of the process that uses the queue.
 
-The consumer's values never overwrite the saved ones. See docs/decisions/0066.
+The consumer's values never overwrite the saved ones. The package's README explains why.
 """
 
 from collections.abc import Mapping

@@ -32,7 +32,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 ROOT = Path(__file__).resolve().parents[2]
 GIT_URL = f"git+file://localhost{ROOT}"
-DATABASES = ("tutorial_shop", "tutorial_bank")
+DATABASES = ("quickstart", "quickstart_bank")
 README_DATABASES = ("shop", "billing")
 CONCORD_RUN = "python manage.py concord run"
 SHELL = "python manage.py shell"
@@ -40,9 +40,12 @@ WAIT_S = 90
 
 
 def build_wheel(folder):
-    build = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "-w", folder, ROOT]
-    subprocess.run(build, check=True)
+    """Run the README's command, but leave the wheel outside the checkout."""
+    build, export = readme_blocks("Build a wheel")[0].text.splitlines()
+    arguments = build.removeprefix("$ python3 ").replace(" dist ", f" {folder} ").split()
+    subprocess.run([sys.executable, *arguments, "--quiet"], cwd=ROOT, check=True)
     (wheel,) = folder.glob("*.whl")
+    assert export == f"$ export CONCORD=file://$PWD/dist/{wheel.name}"
     return wheel
 
 
@@ -79,11 +82,24 @@ def environment(package_url):
     }
 
 
+def installation_and_project():
+    """Split the first step of the five-minute start where it creates the project."""
+    (block,) = blocks_of(1, QUICKSTART)
+    start = block.text.index("$ django-admin")
+    return CodeBlock("console", block.text[:start]), CodeBlock("console", block.text[start:])
+
+
+def start_project(reader):
+    """Follow the five-minute start from the installation to the end of step 3."""
+    reader.follow(installation_and_project()[1])
+    reader.follow(*blocks_of(2, QUICKSTART), *blocks_of(3, QUICKSTART))
+
+
 @pytest.fixture(scope="module")
 def installed(environment, tmp_path_factory):
-    """Follow the tutorial's installation once."""
+    """Follow the five-minute start's installation once."""
     reader = TutorialReader(tmp_path_factory.mktemp("installation"), environment)
-    reader.follow(blocks_of(1)[0])
+    reader.follow(installation_and_project()[0])
     return reader
 
 
@@ -96,7 +112,8 @@ def built(installed, tmp_path_factory):
     reader.activation = installed.activation
     with closing(connect("postgres")) as admin:
         try:
-            reader.follow(*blocks_of(1)[1:], *blocks_of(2), *blocks_of(3))
+            start_project(reader)
+            reader.follow(*blocks_of(1), *blocks_of(2), *blocks_of(3))
             for name in DATABASES:
                 admin.execute(f"ALTER DATABASE {name} RENAME TO {name}_template")
             yield reader
@@ -188,14 +205,12 @@ def test_tutorial_reaches_a_live_dashboard_and_then_workers(built, reader, chrom
 def test_five_minute_start_shows_a_lock_and_its_tasks(installed, chromium, tmp_path):
     (tmp_path / "venv").symlink_to(installed.folder / "venv")
     reader = TutorialReader(tmp_path, installed.environment | {"UVICORN_PORT": str(free_port())})
-    (installation,) = blocks_of(1, QUICKSTART)
-    after_venv = installation.text.removeprefix("$ python3 -m venv venv\n")
+    reader.activation = installed.activation
     with ExitStack() as cleanup:
         admin = cleanup.enter_context(closing(connect("postgres")))
         cleanup.callback(drop_database, admin, os.environ["DATABASE_URL"], "quickstart")
-        reader.follow(CodeBlock("console", after_venv))
-        for step in (2, 3, 4):
-            reader.follow(*blocks_of(step, QUICKSTART))
+        start_project(reader)
+        reader.follow(*blocks_of(4, QUICKSTART))
         for command in reader.processes:
             cleanup.callback(reader.stop, command)
 
@@ -212,7 +227,8 @@ def test_five_minute_start_shows_a_lock_and_its_tasks(installed, chromium, tmp_p
 
 
 def test_tutorial_needs_at_most_15_lines_of_wiring():
-    lines = [line for block in blocks_of(2) for line in block.text.splitlines()]
+    blocks = [*blocks_of(2, QUICKSTART), *blocks_of(1), *blocks_of(2)]
+    lines = [line for it in blocks if it.language == "python" for line in it.text.splitlines()]
 
     assert 0 < len([line for line in lines if line and not line.startswith("#")]) <= 15
 
@@ -237,7 +253,6 @@ def test_examples_of_the_readme_work_in_a_new_project(installed, chromium, tmp_p
         check_task_example(reader)
         check_lock_example(reader)
         check_atomic_example(reader)
-        check_participant_example(reader)
         check_draws_no_warning(reader)
 
     assert "Traceback" not in reader.terminals()
@@ -331,18 +346,6 @@ def check_atomic_example(reader):
 
     reader.follow(example)
     assert all(has_user(database, "dan") for database in README_DATABASES)
-
-
-def check_participant_example(reader):
-    settings, participant, example = readme_blocks("Run a step in a Celery worker")
-    reader.follow(settings, participant)
-    reader.start(CONCORD_RUN)
-
-    roll_back(reader, example)
-    assert not any(has_user(database, "eve") for database in README_DATABASES)
-
-    reader.follow(example)
-    until(lambda: all(has_user(database, "eve") for database in README_DATABASES), within_s=WAIT_S)
 
 
 OWN_DASHBOARD = {

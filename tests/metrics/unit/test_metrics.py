@@ -23,8 +23,9 @@ def test_alerts_use_only_exported_metrics() -> None:
 
 
 def test_the_documentation_names_every_metric() -> None:
-    page = (DOCS / "operations/metrics.md").read_text()
-    rows = re.findall(r"^\| (`.*?`) \|", page, re.MULTILINE)
+    page = (DOCS / "operations/telemetry.md").read_text()
+    (section,) = re.findall(r"^## Metrics$(.*?)^## ", page, re.MULTILINE | re.DOTALL)
+    rows = re.findall(r"^\| (`.*?`) \|", section, re.MULTILINE)
     named = set()
     for row in rows:
         first, *others = re.findall(r"`(.*?)`", row)

@@ -1,21 +1,11 @@
-"""Stand-ins and checks for the locks guide."""
+"""Checks for the locks guide."""
 
 from pathlib import Path
 from uuid import uuid4
 
 import pytest
 
-from coordination import Deadlock, InvalidName, election, lock
-
-leaders = []
-
-
-def fetch_new_entries():
-    """Record the current leader, and end the page's loop."""
-    from shop.tasks import stop
-
-    leaders.append(election("feed-poller").leader().holders[0].owner)
-    stop.set()
+from coordination import Deadlock, InvalidName, lock
 
 
 def check_names():

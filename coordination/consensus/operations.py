@@ -8,7 +8,7 @@ no request before it has that view, so an interrupted bootstrap can be repeated.
 has lost its data never gets its old incarnation back, not even from a concurrent or delayed
 bootstrap.
 
-Admitting an acceptor that lost its data has three steps (see docs/decisions/0022):
+Admitting an acceptor that lost its data has three steps:
 
 1. The quorum uses Paxos to agree on a view without this acceptor, and a majority installs it.
    From then on, no proposer can use what the acceptor once promised or accepted.

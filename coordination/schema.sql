@@ -1,7 +1,7 @@
 -- What a migrated PostgreSQL database has besides the models' tables and the functions.
 --
 -- This is a readable copy. A test runs it on tables made from the models, and compares the result
--- with a migrated database. Editing it changes no database; see "Migrations" in CONTRIBUTING.md.
+-- with a migrated database. Editing it changes no database; see coordination/migrations/README.md.
 
 
 -- --- Events --------------------------------------------------------------------------------------

@@ -3,9 +3,6 @@
 import tomllib
 from pathlib import Path
 
-from docutils import nodes
-from sphinx.application import Sphinx
-
 ROOT = Path(__file__).resolve().parents[1]
 
 project = "Concord"
@@ -24,14 +21,3 @@ html_css_files = ["manual.css"]
 html_copy_source = False
 html_show_copyright = False
 copybutton_exclude = ".linenos, .gp, .go"
-
-
-def hide_contributor_pages(app: Sphinx, doctree: nodes.document) -> None:
-    """Let the pages for contributors be linked, but keep them out of navigation and search."""
-    if app.env.docname.startswith(("architecture", "decisions/")):
-        app.env.metadata[app.env.docname]["orphan"] = True
-        app.env.metadata[app.env.docname]["nosearch"] = True
-
-
-def setup(app: Sphinx) -> None:
-    app.connect("doctree-read", hide_contributor_pages)

@@ -1,7 +1,7 @@
 -- The PostgreSQL functions of the Celery outbox.
 --
 -- This is a readable copy that a test compares with a migrated database. Editing it changes no
--- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+-- database; see "PostgreSQL functions" in coordination/migrations/README.md.
 
 
 -- Insert a message's row. Returns whether it is new, or NULL in a read-only transaction, which an

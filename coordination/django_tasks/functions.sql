@@ -1,7 +1,7 @@
 -- The PostgreSQL functions with which a worker records the usual course of Django's tasks.
 --
 -- This is a readable copy that a test compares with a migrated database. Editing it changes no
--- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+-- database; see "PostgreSQL functions" in coordination/migrations/README.md.
 --
 -- If the queue is in the same database, each function runs in the statement of a queue operation.
 -- All are idempotent, and none waits for a task's row while it has locked a message. The SET

@@ -8,22 +8,18 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
+FOLDERS = ("bench", "config", "coordination", "dashboard", "deploy", "docs", "examples", "tests")
+# Not `git ls-files`, because a source archive has no repository.
 PAGES = sorted(
     path.relative_to(ROOT).as_posix()
-    for pattern in (
-        "*.md",
-        "config/*.md",
-        "docs/**/*.md",
-        "coordination/**/*.md",
-        "examples/**/*.md",
-    )
+    for pattern in ("*.md", *(f"{folder}/**/*.md" for folder in FOLDERS))
     for path in ROOT.glob(pattern)
+    if "vendor" not in path.relative_to(ROOT).parts
 )
 
 MANUAL = [page for page in PAGES if page.startswith("docs/")]
 
-#: CONTRIBUTING.md names the releases that the compatibility tests cover.
-HISTORY = ("CHANGELOG.md", "CONTRIBUTING.md", "docs/operations/upgrading", "docs/decisions/")
+HISTORY = ("CHANGELOG.md", "docs/operations/upgrading.md")
 BENCHMARKS = "docs/benchmarks.md"
 EARLIER_RELEASE = r"""(?ix)
     \b(?:first|earlier|older|old|previous)\s+(?:Concord\s+)?releases?\b
@@ -95,13 +91,6 @@ def test_manual_links_to_no_file_outside_it(page):
     targets = [((ROOT / page).parent / path).resolve() for path in paths]
 
     assert [path for path in targets if not path.is_relative_to(ROOT / "docs")] == []
-
-
-def test_every_decision_is_in_the_index():
-    folder = ROOT / "docs/decisions"
-    listed = re.findall(r"(?m)^\| \[\d+\]\((.+?)\)", (folder / "README.md").read_text())
-
-    assert sorted(listed) == sorted(path.name for path in folder.glob("[0-9]*.md"))
 
 
 def test_runbook_covers_every_alert():

@@ -1,7 +1,7 @@
 """Every public call and background role, interrupted at every request in every way.
 
 After each fault the call must have ended in time, its result or `applied` must agree with the
-store, and a second caller must be able to go on. CONTRIBUTING.md says how to add a row.
+store, and a second caller must be able to go on. README.md says how to add a row.
 """
 
 import pytest

@@ -1,8 +1,8 @@
 """The version of the format in which the observers store events and records.
 
 An observer would mistake history that it cannot read for lost history. A release that changes the
-format therefore raises the cursor `format` first; decision 0083 has the steps. Without that row,
-the format is 1.
+format therefore raises the cursor `format` first; coordination/migrations/README.md has the steps.
+Without that row, the format is 1.
 """
 
 from typing import Final

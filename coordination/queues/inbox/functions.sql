@@ -1,7 +1,7 @@
 -- The PostgreSQL function of the inbox.
 --
 -- This is a readable copy that a test compares with a migrated database. Editing it changes no
--- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+-- database; see "PostgreSQL functions" in coordination/migrations/README.md.
 
 
 -- Insert a message's record in the caller's transaction. Returns 'new', 'done' or 'busy'.

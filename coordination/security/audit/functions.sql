@@ -1,7 +1,7 @@
 -- The PostgreSQL trigger function of the audit log.
 --
 -- This is a readable copy that a test compares with a migrated database. Editing it changes no
--- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+-- database; see "PostgreSQL functions" in coordination/migrations/README.md.
 
 
 -- Reject any UPDATE, DELETE or TRUNCATE of concord_audit_entry. Truncating is allowed if the table

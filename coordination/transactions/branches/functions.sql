@@ -1,7 +1,7 @@
 -- The PostgreSQL functions of every database in which a participant runs an XA branch.
 --
 -- This is a readable copy that a test compares with a migrated database. Editing it changes no
--- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+-- database; see "PostgreSQL functions" in coordination/migrations/README.md.
 --
 -- A witness is a row that a branch inserts in the same transaction as its work, as proof that the
 -- work committed. witness_rows.py describes it. The "body" is the participant's function.

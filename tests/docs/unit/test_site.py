@@ -1,6 +1,5 @@
 """The manual builds without warnings and needs no other host."""
 
-import json
 import re
 import subprocess
 import sys
@@ -26,15 +25,3 @@ def test_pages_load_nothing_from_other_hosts(site):
     remote = re.compile(r'<(?:script|img|link)\b[^>]*\b(?:src|href)="(?:https?:)?//')
 
     assert [page.name for page in site.rglob("*.html") if remote.search(page.read_text())] == []
-
-
-def test_contributor_pages_are_in_neither_navigation_nor_search(site):
-    script = (site / "searchindex.js").read_text()
-    index = json.loads(script.removeprefix("Search.setIndex(").removesuffix(")"))
-    searched = {
-        index["docnames"][page] for found in index["alltitles"].values() for page, _ in found
-    }
-    linked = re.findall(r'href="([^"]+)"', (site / "index.html").read_text())
-
-    assert "reference/api" in searched
-    assert not [page for page in (*searched, *linked) if re.match("architecture|decisions/", page)]

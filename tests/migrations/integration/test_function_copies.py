@@ -27,7 +27,7 @@ ADVICE = """
 The copies (+) differ from a migrated database (-). If a migration changed a function, make the
 same change in its copy. If you changed a copy, add a migration that installs the change. Never edit
 a released migration. CREATE OR REPLACE resets the SET clauses that it does not repeat.
-See "PostgreSQL functions" in CONTRIBUTING.md."""
+See "PostgreSQL functions" in coordination/migrations/README.md."""
 
 
 @pytest.fixture(scope="module")

@@ -2,7 +2,7 @@
 -- functions, with various errors, so each returns NULL if it cannot find out.
 --
 -- This is a readable copy that a test compares with a migrated database. Editing it changes no
--- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+-- database; see "PostgreSQL functions" in coordination/migrations/README.md.
 
 
 -- Return the id that initdb gave the cluster.

@@ -1,7 +1,7 @@
 -- The PostgreSQL functions of the event log.
 --
 -- This is a readable copy that a test compares with a migrated database. Editing it changes no
--- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+-- database; see "PostgreSQL functions" in coordination/migrations/README.md.
 --
 -- Stores insert events into concord_event_row. The observer gives each a position in the feed
 -- (`seq`), and packs most of them into concord_event_batch, in the format that batch_format.py

@@ -2,7 +2,7 @@
 -- only store of a register.
 --
 -- This is a readable copy that a test compares with a migrated database. Editing it changes no
--- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+-- database; see "PostgreSQL functions" in coordination/migrations/README.md.
 --
 -- Each call is one statement on a connection in autocommit, so it has committed when the caller
 -- gets the reply. Requests share an advisory lock, and changes of the acceptor's identity, view or

@@ -1,7 +1,7 @@
 -- The PostgreSQL functions of counters.
 --
 -- This is a readable copy that a test compares with a migrated database. Editing it changes no
--- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+-- database; see "PostgreSQL functions" in coordination/migrations/README.md.
 --
 -- Each call is one statement, either in autocommit or in the caller's transaction. A function that
 -- changes a counter first locks its row. Under READ COMMITTED, each later statement takes a new

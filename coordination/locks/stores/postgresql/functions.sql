@@ -1,7 +1,7 @@
 -- The PostgreSQL functions of locks, semaphores, elections and barriers.
 --
 -- This is a readable copy that a test compares with a migrated database. Editing it changes no
--- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+-- database; see "PostgreSQL functions" in coordination/migrations/README.md.
 --
 -- Each operation is one statement on a connection in autocommit, and so one transaction. A function
 -- that changes a lock first locks its row in concord_lock. Under READ COMMITTED, each later

@@ -13,7 +13,7 @@
 --   repair.sql          finding and correcting wrong counts and spans
 --
 -- They are readable copies that a test compares with a migrated database. Editing them changes no
--- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+-- database; see "PostgreSQL functions" in coordination/migrations/README.md.
 --
 -- Each operation is one statement, on a connection in autocommit. Only publishing can also run in
 -- the caller's transaction.

@@ -2,7 +2,7 @@
 -- in transactions/branches/functions.sql.
 --
 -- This is a readable copy that a test compares with a migrated database. Editing it changes no
--- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+-- database; see "PostgreSQL functions" in coordination/migrations/README.md.
 --
 -- A function that changes a transaction first locks its row, and then its branches. Under READ
 -- COMMITTED, each later statement takes a new snapshot, and therefore sees the work of the row's

@@ -1,7 +1,7 @@
 -- The PostgreSQL functions of heartbeats.
 --
 -- This is a readable copy that a test compares with a migrated database. Editing it changes no
--- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+-- database; see "PostgreSQL functions" in coordination/migrations/README.md.
 --
 -- A process has one row of concord_heartbeat for each hour, and the key ends with sent_at. The live
 -- version of a row is therefore its last index entry. Both functions step backwards onto that

@@ -1,4 +1,4 @@
-"""The table of interruptions. CONTRIBUTING.md explains how to add a row."""
+"""The table of interruptions. tests/interruptions/README.md explains how to add a row."""
 
 from importlib import import_module
 from pkgutil import iter_modules

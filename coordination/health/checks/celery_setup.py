@@ -80,7 +80,8 @@ def _check_tasks(app: Any) -> Iterator[CheckMessage]:
         if affected:
             yield Error(
                 f"Celery's {setting} is off for {', '.join(affected)}: {consequence}.",
-                hint=f"Set CELERY_TASK_{setting.upper()} = True.",
+                hint=f"Leave the tasks 'coordination.*' out of the annotation that sets {setting}. "
+                "Your own tasks can keep theirs.",
                 id="concord.E010",
             )
     if not_json := [name for name in task_names if app.tasks[name].serializer != "json"]:

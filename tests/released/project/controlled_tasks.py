@@ -8,6 +8,7 @@ from functools import cache
 
 import crashes
 from django.apps import apps
+from django.conf import settings
 from django.db import transaction
 from django.db.models import F
 from scenarios import LONG, Scenario, eventually, expect, manage, reserve, steps, task_worker
@@ -188,7 +189,8 @@ class LockedTask(TaskScenario):
     def consume(self, saved):
         row = TaskRow.objects.filter(pk=saved)
         eventually(lambda: bool(row.get().free_runs or row.get().finished_at), True)
-        assert lock.force_release(self.name, actor="ada", reason="its holder is dead")
+        if not settings.HAS_SAFE_DEFAULTS:  # which free a dead holder's lock
+            assert lock.force_release(self.name, actor="ada", reason="its holder is dead")
         self.wait_for(saved, "SUCCESSFUL")
         expect(steps(self.name), ["ran"])
 

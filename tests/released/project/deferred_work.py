@@ -3,7 +3,7 @@
 import threading
 
 from django.core.cache import caches
-from scenarios import LONG, Scenario, eventually, expect, manage, named_queue, reserve, task_worker
+from scenarios import LONG, Scenario, eventually, expect, flush, named_queue, reserve, task_worker
 from shop import tasks
 from shop.models import Product
 
@@ -59,7 +59,7 @@ class UnflushedUpdate(Scenario):
 
     def write(self):
         caches["back"].set("product:9", {"name": "stool"})
-        manage("concord", "flush", "--once", statuses=(0, 1))
+        flush()
         caches["back"].set("product:9", {"name": "bar stool"})
         expect(Product.objects.filter(pk=9).delete()[0], 1)
 

@@ -32,6 +32,7 @@ MODULES = (
     "store_upkeep",
     "celery_outbox",
     "follow_ups",
+    "safe_defaults",
 )
 FENCE_TRIGGER = """
 from django.db import migrations

@@ -65,6 +65,14 @@ def manage(*arguments, statuses=(0,)):
     return output.getvalue()
 
 
+def flush():
+    """Flush the write-back caches. The write of `RejectedWrite` makes the command fail."""
+    try:
+        manage("concord", "flush", "--once", statuses=(0, 1))
+    except CommandError as error:
+        expect(str(error).endswith(", 1 remaining."), True)
+
+
 @contextmanager
 def running(*arguments, **variables):
     env = os.environ | variables
@@ -120,7 +128,7 @@ def observer_module(name):
 
 
 def task_worker(backend):
-    command = "run-tasks" if os.environ["RUNS_ON"] == "current" else "perform"
+    command = "run-tasks" if find_spec("coordination.base") else "perform"  # renamed in 0.10
     return concord(command, "--backend", backend)
 
 
@@ -411,10 +419,7 @@ class UnflushedWrite(Scenario):
     def read(self, saved):
         expect(Product.objects.count(), 0)
         expect(caches["back"].get("product:7"), {"name": "desk lamp"})
-        try:
-            manage("concord", "flush", "--once")
-        except CommandError as error:  # for the write that another scenario has had rejected
-            expect(str(error).endswith(", 1 remaining."), True)
+        flush()
         expect(list(Product.objects.values_list("pk", "name")), [(7, "desk lamp")])
 
 

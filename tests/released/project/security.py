@@ -18,7 +18,7 @@ from celery import signature
 from django.conf import settings
 from django.core.cache import caches
 from django.test import override_settings
-from scenarios import LONG, Scenario, eventually, expect, manage, named_queue, reserve, steps
+from scenarios import LONG, Scenario, eventually, expect, flush, manage, named_queue, reserve, steps
 from shop import app
 
 from coordination import counter, distributed_transaction, lock, models, optimistic, queue, tasks
@@ -169,7 +169,7 @@ class TypedValues(Scenario):
 class RejectedWrite(Scenario):
     def write(self):
         caches["back"].set("product:8", {"name": None})
-        manage("concord", "flush", "--once", statuses=(0, 1))
+        flush()
         return dead_letters(caches["back"]).get().read_reason()
 
     def read(self, saved):

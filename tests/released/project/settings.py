@@ -94,3 +94,9 @@ CELERY_BROKER_URL = f"{SERVERS['redis']}/2"
 HAS_CELERY_OUTBOX = HAS_TASK_OPTIONS and SERVERS["version"] != "0.7.0"
 if HAS_CELERY_OUTBOX:
     COORDINATION["CELERY_OUTBOX"] = ["shop.saved_*"]
+HAS_SAFE_DEFAULTS = tuple(map(int, SERVERS["version"].split("."))) >= (0, 10, 0)
+if HAS_SAFE_DEFAULTS:
+    CACHES["offers"] = CACHES["back"] | {
+        "KEY_PREFIX": "offers",
+        "OPTIONS": CACHES["back"]["OPTIONS"] | {"SOURCE": "shop.sources.Offers"},
+    }

@@ -14,6 +14,11 @@ class Product(models.Model):  # noqa: DJ008
     name = models.TextField()
 
 
+class Offer(models.Model):  # noqa: DJ008
+    name = models.TextField()
+    cents = models.IntegerField()
+
+
 class Account(FencedModel):
     cents = models.IntegerField(default=0)
 

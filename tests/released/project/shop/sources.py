@@ -5,3 +5,9 @@ class Products(ModelSource):
     model = "shop.Product"
     key = "product:{id}"
     fields = ("name",)
+
+
+class Offers(ModelSource):
+    model = "shop.Offer"
+    key = "offer:{id}"
+    fields = ("name", "cents")

@@ -164,7 +164,7 @@ def describe_broker(
         return _unnoticed("no sweeper with CELERY_OUTBOX is watching this broker")
     if not marker.is_present or marker.server_id not in ("", watch.server_id):
         return _unnoticed("the sweeper has yet to mark this broker again")
-    text = "a loss of the broker's data would be noticed now: a running sweeper has marked it"
+    text = "a loss of the broker's data would be noticed now: a sweeper has recently marked it"
     return CoverageFact(Protection.PROTECTED, text)
 
 

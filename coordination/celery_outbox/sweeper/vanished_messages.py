@@ -42,10 +42,10 @@ _CHANGES: Final = {
     MessageFate.DISCARD: (MessageEvent.CONFIRM_DROP, ""),
 }
 _WARNINGS: Final = {
-    MessageFate.RESEND: "%d tasks have vanished from the Celery queue %r, and are sent again (%s).",
-    MessageFate.GIVE_UP: "%d tasks have vanished from the Celery queue %r, and are lost (%s).",
+    MessageFate.RESEND: "%d task(s) vanished from the Celery queue %r, and are sent again (%s).",
+    MessageFate.GIVE_UP: "%d task(s) vanished from the Celery queue %r, and are lost (%s).",
     MessageFate.HOLD: (
-        "%d tasks have vanished from the Celery queue %r, and no failure accounts for them (%s). "
+        "%d task(s) vanished from the Celery queue %r, and no failure accounts for them (%s). "
         "They are held until an operator sends them again or discards them."
     ),
 }

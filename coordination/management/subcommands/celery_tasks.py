@@ -250,6 +250,8 @@ def _report(tasks: list[dict[str, Any]], errors: Mapping[str, Exception]) -> dic
 
 
 def _group_lines(report: Mapping[str, Any]) -> list[str]:
+    if not report["tasks"]:
+        return ["No task matches. Without --state, only lost and held tasks do."]
     groups = [group | {"count": f"{group['count']:,}"} for group in report["tasks"]]
     return _table(("count", *_COLUMNS), groups)
 

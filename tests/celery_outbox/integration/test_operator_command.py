@@ -125,3 +125,11 @@ def test_a_failing_database_is_named_and_stops_no_other():
             cursor.execute("ALTER TABLE concord_celery_message RENAME gone TO error")
 
     assert (caught.value.returncode, states("bank_b")) == (2, ["discarded"])
+
+
+def test_empty_list_names_the_states_that_it_covers(capsys):
+    store_messages("failed")
+
+    run()
+
+    assert "only lost and held" in capsys.readouterr().out

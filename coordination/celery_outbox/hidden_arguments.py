@@ -75,7 +75,7 @@ def successor_names(options: Mapping[str, Any]) -> set[str]:
             continue
         visited.add(id(canvas))
         if isinstance(canvas, list | tuple):
-            pending += canvas
+            pending.extend(canvas)  # `+=` would make `pending` one of Celery's lazy lists
         elif isinstance(canvas, dict) and "task" in canvas:
             if canvas.get("args"):
                 names.add(canvas["task"])

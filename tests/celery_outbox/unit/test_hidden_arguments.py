@@ -5,9 +5,9 @@ from decimal import Decimal
 from types import SimpleNamespace
 
 import pytest
-from celery import Celery, signature
+from celery import Celery, group, signature
 
-from coordination.celery_outbox import payloads
+from coordination.celery_outbox import hidden_arguments, payloads
 from coordination.celery_outbox.operator.arguments import masked_line, read_arguments
 from coordination.celery_outbox.outgoing import PARAMETERS_HEADER
 from coordination.connections.celery.messages import EncodedMessage
@@ -75,3 +75,10 @@ def test_body_that_is_not_json_is_shown_as_celery_logs_it():
 )
 def test_unknown_tasks_positional_arguments_are_hidden(serializer, line):
     assert masked_line(stored((7,), {}, {"serializer": serializer}, parameters=None)) == line
+
+
+def test_successors_are_found_in_a_group_that_was_built_from_a_generator():
+    members = group(signature(name, (1,)) for name in ("first", "second"))
+    options = {"chain": [signature("last", (2,)), members]}
+
+    assert hidden_arguments.successor_names(options) == {"first", "second", "last"}

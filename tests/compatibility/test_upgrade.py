@@ -29,7 +29,7 @@ from tests.support.waiting import until
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 NEXT = "0.10.0"
-"""Until this is in `RELEASES`, the working tree writes its scenarios, so that they are tested."""
+"""The working tree's version. Until it is in `RELEASES`, the working tree writes its scenarios."""
 VERSIONS = list(dict.fromkeys([*RELEASES, NEXT]))
 PHASES = ("write", "read", "consume", "recover")
 LOCKS = ("postgresql", "redis", "sqlite", "zookeeper")
@@ -284,8 +284,8 @@ def reports(upgrades, version):
 
 
 def case(version, *arguments):
-    """Return a test's parameters. `make test` takes the last release, `test-all` also the first."""
-    first, *_, last = RELEASES
+    """Return a test's parameters. `make test` takes the previous release, `test-all` the first."""
+    first, *_, last = [release for release in RELEASES if release != NEXT]
     marks = {first: [], last: [pytest.mark.core]}.get(version, [pytest.mark.soak])
     return pytest.param(version, *arguments, marks=marks)
 

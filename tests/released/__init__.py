@@ -15,6 +15,7 @@ RELEASES = {
     "0.7.0": "273bc6c8",
     "0.8.0": "31954993",
     "0.9.0": "ffd9b894",
+    "0.10.0": "bc06c971",
 }
 """The commit of each version, oldest first. Release 0.N writes storage format N."""
 

@@ -67,8 +67,9 @@ def manage(*arguments, statuses=(0,)):
 
 def flush():
     """Flush the write-back caches. The write of `RejectedWrite` makes the command fail."""
+    statuses = (0, 1) if os.environ["RUNS_ON"] == "released" else (0,)
     try:
-        manage("concord", "flush", "--once", statuses=(0, 1))
+        manage("concord", "flush", "--once", statuses=statuses)
     except CommandError as error:
         expect(str(error).endswith(", 1 remaining."), True)
 

@@ -24,11 +24,19 @@ save ""
 maxmemory-policy noeviction
 """
 # Redis 7 keeps its log in a folder with a manifest. The server is also `redis-check-aof`.
+# Valkey 9's rejects its own base file, so it gets only the newest increment. Redis 7.0's cannot get
+# that: it takes a log for a manifest if a key or value begins with "file".
 # A clean shutdown deletes the pid file. Checking the log then would only prolong the restart.
 _REPAIR_AND_START = """
-for log in appendonlydir/appendonly.aof.manifest appendonly.aof; do
-    [[ ! -e redis.pid || ! -s $log ]] || (exec -a redis-check-aof "$0" --fix $log <<< y) || exit
-done
+if [[ -e redis.pid ]]; then
+    log=appendonlydir/appendonly.aof.manifest
+    if [[ ! -e $log ]]; then
+        log=appendonly.aof
+    elif [[ $("$0" --version) = Valkey* ]]; then
+        log=appendonlydir/$(awk '/ type i/ { name = $2 } END { print name }' $log)
+    fi
+    [[ ! -f $log || ! -s $log ]] || (exec -a redis-check-aof "$0" --fix $log <<< y) || exit
+fi
 exec "$0" "$@" --pidfile redis.pid --aof-load-truncated no
 """
 

@@ -158,7 +158,7 @@ def _check_log_repair(
                 f"The store {store.alias!r} ({address}) can apply half of an operation after a "
                 "crash, which loses or miscounts data (aof-load-truncated yes).",
                 hint="Set aof-load-truncated to no. If Redis then refuses to start after a crash, "
-                "run redis-check-aof --fix on the file that it names.",
+                "repair the file with redis-check-aof --fix, as the runbook describes.",
                 id="concord.W137",
             )
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from coordination.connections.celery import compat as celery_compat
 from coordination.connections.celery import requests as celery_requests
+from coordination.connections.celery import routes as celery_routes
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -38,6 +39,7 @@ class KeptRequests:
         self._submit = submit
         self._kept: dict[str, deque[Any]] = defaultdict(deque)
         self._extra_prefetch = 0
+        self._queues_to_renew: dict[str, Any] = {}
 
     def has_any(self, using: str) -> bool:
         """Return whether a message waits for this database."""
@@ -49,10 +51,10 @@ class KeptRequests:
             logger.warning("CELERY_OUTBOX: tasks wait in this worker for database %r.", using)
         self._kept[using].append(request)
         if self._is_away(using) and self._extra_prefetch < EXTRA_PREFETCH_MAX:
-            self._extra_prefetch += celery_requests.prefetch_one_more(self._consumer)
+            self._make_room(request)
 
     def resume(self) -> None:
-        """Submit the requests whose database is back, and return those that are overdue."""
+        """Submit the requests whose database is back, and requeue those that are overdue."""
         for using, kept in list(self._kept.items()):
             if kept:
                 self._consumer.call_soon(self._advance, using)
@@ -61,6 +63,26 @@ class KeptRequests:
         """Forget a connection that has ended. The broker takes its messages back."""
         self._kept.clear()
         self._extra_prefetch = 0
+        self._queues_to_renew.clear()
+
+    def _make_room(self, request: Any) -> None:
+        """Raise the channel's prefetch count, and renew the consumer of a limited queue.
+
+        RabbitMQ 4 and quorum queues give each consumer a fixed count instead. The worker cannot
+        tell which applies, because RabbitMQ ignores a request for the former without an error.
+        """
+        if not celery_requests.prefetch_one_more(self._consumer):
+            return
+        self._extra_prefetch += 1
+        for queue in celery_requests.possible_queues(self._consumer, request, paused=()):
+            if celery_routes.needs_draining(queue) and queue.name not in self._queues_to_renew:
+                self._queues_to_renew[queue.name] = queue
+                self._consumer.call_soon(self._renew, queue.name)
+
+    def _renew(self, name: str) -> None:
+        queue = self._queues_to_renew.pop(name, None)
+        if queue is not None and not celery_compat.is_shutting_down():
+            celery_requests.renew_subscription(self._consumer, queue)
 
     def _advance(self, using: str) -> None:
         kept = self._kept[using]

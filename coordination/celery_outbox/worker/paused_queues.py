@@ -41,6 +41,9 @@ class PausedQueues:
 
     def may_requeue(self, request: Any) -> bool:
         """Return whether a request's queue loses nothing if it is paused and takes that back."""
+        # A virtual host can make a queue a quorum queue without the app's knowledge.
+        if celery_requests.is_return_counted(request):
+            return False
         app = self._consumer.app
         return all(celery_routes.outlasts_pause(app, queue) for queue in self._queues_of(request))
 
@@ -89,8 +92,7 @@ class PausedQueues:
         for name, (queue, using) in list(self._paused.items()):
             if not self._is_away(using):
                 self._forget(name)
-                self._consumer.task_consumer.add_queue(queue)
-                self._consumer.task_consumer.consume()
+                celery_requests.subscribe(self._consumer, queue)
                 logger.info("CELERY_OUTBOX: the queue %r is resumed.", name)
 
     def _forget(self, name: str) -> None:

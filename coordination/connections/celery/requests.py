@@ -1,8 +1,8 @@
 """What a Celery worker's main process needs to hold a request back, follow it, or return it."""
 
 import socket
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -14,6 +14,8 @@ from coordination.connections.celery import compat as celery_compat
 from coordination.connections.celery import patches as celery_patches
 
 _PROCESS_EXITS: Final = (WorkerLostError, SystemExit, KeyboardInterrupt)
+_RENEWAL: Final = "#concord"
+"""Separates a consumer's first tag from the number of its renewed subscription."""
 
 
 @dataclass(slots=True)
@@ -195,10 +197,15 @@ def possible_queues(consumer: Any, request: Any, *, paused: Iterable[Any]) -> li
     """
     route, consumed = request.message.delivery_info, consumer.task_consumer
     if tag := route.get("consumer_tag"):
-        return [queue for queue in consumed.queues if consumed._active_tags.get(queue.name) == tag]
+        first_tags = {name: _first_tag(active) for name, active in consumed._active_tags.items()}
+        return [queue for queue in consumed.queues if first_tags.get(queue.name) == _first_tag(tag)]
     known = [*consumed.queues, *paused]
     names = {q.name for q in known if _receives(q, route.get("exchange"), route.get("routing_key"))}
     return [queue for queue in consumed.queues if not names or queue.name in names]
+
+
+def _first_tag(tag: str) -> str:
+    return tag.partition(_RENEWAL)[0]
 
 
 def _receives(queue: Any, exchange: str | None, key: str | None) -> bool:
@@ -211,10 +218,43 @@ def _receives(queue: Any, exchange: str | None, key: str | None) -> bool:
     )
 
 
-def prefetch_one_more(consumer: Any) -> int:
-    """Raise a worker's prefetch count. Return 1, or 0 if it is unlimited or at its maximum."""
+def prefetch_one_more(consumer: Any) -> bool:
+    """Raise a worker's prefetch count. Return False if it is unlimited or at its maximum."""
     before = consumer.qos.value
-    return int(consumer.qos.increment_eventually() - before)
+    return bool(consumer.qos.increment_eventually() > before)
+
+
+def subscribe(consumer: Any, queue: Any) -> None:
+    """Make a worker consume from a queue."""
+    with _own_prefetch_count(consumer):
+        consumer.task_consumer.add_queue(queue)
+        consumer.task_consumer.consume()
+
+
+def renew_subscription(consumer: Any, queue: Any) -> None:
+    """Replace a queue's RabbitMQ consumer, so that unacknowledged messages leave its count."""
+    consumed = consumer.task_consumer
+    with _own_prefetch_count(consumer):
+        if (old_tag := consumed._active_tags.pop(queue.name, None)) is None:
+            return
+        first_tag, _, number = old_tag.partition(_RENEWAL)
+        new_tag = f"{first_tag}{_RENEWAL}{int(number or 0) + 1}"
+        # In this order, because an `auto_delete` queue ends with its last consumer.
+        consumed._basic_consume(queue, new_tag, no_ack=consumed.no_ack, nowait=False)
+        consumed.channel.basic_cancel(old_tag)
+
+
+@contextmanager
+def _own_prefetch_count(consumer: Any) -> Iterator[None]:
+    """Suspend a raised count. Without global prefetch, a new consumer would have it for good."""
+    consumer.qos.set(consumer.initial_prefetch_count)
+    yield
+    consumer.qos.update()
+
+
+def is_return_counted(request: Any) -> bool:
+    """Return whether RabbitMQ has counted a return of the message towards a delivery limit."""
+    return bool((request.message.headers or {}).get("x-delivery-count"))
 
 
 def awaits_redis_poll(consumer: Any) -> bool:

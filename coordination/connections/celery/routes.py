@@ -129,6 +129,15 @@ def outlasts_pause(app: Any, queue: Any) -> bool:
     return is_classic and not is_transient and not _drops_unconsumed(arguments)
 
 
+def needs_draining(queue: Any) -> bool:
+    """Return whether a RabbitMQ queue drops waiting messages, and a new consumer can take them."""
+    arguments = _arguments(queue)
+    # A stream would repeat its messages, and a single active consumer would lose its turn.
+    if arguments.get("x-queue-type") == "stream" or arguments.get("x-single-active-consumer"):
+        return False
+    return _drops_unconsumed(arguments)
+
+
 def _drops_unconsumed(arguments: Mapping[str, Any]) -> bool:
     has_length = not arguments.keys().isdisjoint(("x-max-length", "x-max-length-bytes"))
     has_lifetime = not arguments.keys().isdisjoint(("x-message-ttl", "x-expires"))

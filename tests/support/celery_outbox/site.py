@@ -174,6 +174,18 @@ class RabbitBroker:
         arguments = "-p", self._name, "--apply-to", "queues", pattern, pattern
         self._node.control("set_policy", *arguments, json.dumps(definition))
 
+    def set_default_queue_type(self, kind):
+        self._node.control("update_vhost_metadata", self._name, "--default-queue-type", kind)
+
+    def prefetch_counts(self, queue):
+        """Return the prefetch count of each consumer of a queue."""
+        listed = self._node.control("list_consumers", "-p", self._name, "--formatter", "json")
+        return [row["prefetch_count"] for row in json.loads(listed) if row["queue_name"] == queue]
+
+    def version(self):
+        with Connection(self.url) as connection:
+            return tuple(map(int, connection.connection.server_properties["version"].split(".")))
+
     def crash(self):
         kill_server(self._node.servers, "rabbitmq")
 

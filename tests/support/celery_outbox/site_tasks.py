@@ -35,7 +35,13 @@ app.conf.task_queues = getattr(settings, "QUEUES", None) or [
     Queue("topic.b", Exchange("topics", "topic"), routing_key="#.sport"),
     Broadcast("everyone"),
     *(
-        Queue(name, Exchange(name), routing_key=name, queue_arguments=arguments)
+        Queue(
+            name,
+            Exchange(name),
+            routing_key=name,
+            queue_arguments=arguments,
+            auto_delete=getattr(settings, "AUTO_DELETE", False),
+        )
         for name, arguments in getattr(settings, "QUEUE_ARGUMENTS", {}).items()
     ),
 ]

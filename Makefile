@@ -19,7 +19,7 @@ ONLY ?=
 AGAINST ?=
 MINUTES ?= 60
 SEED := $(shell date +%s)
-END := oldest newest
+END := oldest newest valkey
 TESTS :=
 PYTHON_VERSION := $(shell cat .python-version)
 PYTHON3 ?= python$(PYTHON_VERSION) python3
@@ -34,7 +34,7 @@ ifneq ($(filter test% check matrix% soak,$(MAKECMDGOALS)),)
 unexport DATABASE_URL BANK_A_URL BANK_B_URL REDIS_URL RABBITMQ_URL ZOOKEEPER_HOSTS
 endif
 
-.PHONY: help setup up test test-all test-ci-rest matrix check docs references translations bench soak services services-stop static-checks servers test-servers new-venv
+.PHONY: help setup up test test-all test-ci-rest matrix check docs references translations bench soak services services-stop quick-tests static-checks servers test-servers new-venv
 
 help: ## Show these lines
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -44,9 +44,8 @@ setup: $(VENV)/.development ## Create .venv with everything pinned that developm
 up: $(VENV)/.runtime ## Run everything here: servers, web, workers, demo (PORT=8000)
 	@exec $(PYTHON) -m config.up --parent $$PPID
 
-test: test-servers ## Run the static checks and the core tests on real servers, in 9 to 14 minutes
-	@$(MAKE) --no-print-directory static-checks
-	$(BIN)/pytest --tier core -n auto --shares -m "not alone"
+test: test-servers ## Run the static checks and the quick tests on real servers, in about five minutes
+	@$(MAKE) --no-print-directory --jobs 2 static-checks quick-tests
 
 test-all: test-servers ## Run the static checks and all tests, or only some tests (TESTS=tests/locks)
 ifndef TESTS
@@ -54,11 +53,10 @@ ifndef TESTS
 endif
 	$(call BOTH_RUNS,$(TESTS))
 
-# With all of test-all, CI would exceed its 90 minutes on two 2 GHz cores.
-test-ci-rest: test-servers ## Run the tests that test and matrix leave out, but of the dashboard only one for each live page
-	$(call BOTH_RUNS,--tier ci-rest)
+test-ci-rest: test-servers ## Run the tests of CI that test and matrix leave out
+	$(call BOTH_RUNS,--run ci)
 
-# The usual tests take one core on each end. Chosen tests take the whole machine.
+# The ends' usual tests run side by side, which starts fewer servers. Chosen tests take the machine.
 matrix: test-servers ## Test the wheel on the oldest and newest versions (END=newest TESTS=tests/locks)
 	@$(MAKE) --no-print-directory --keep-going $(if $(TESTS),--jobs 1,--jobs 2 --output-sync) \
 		$(END:%=matrix-%)
@@ -68,11 +66,11 @@ matrix-%:
 ifdef TESTS
 	$(IN_MATRIX); $(call BOTH_RUNS,$(TESTS))
 else
-	$(IN_MATRIX); $(BIN)/pytest --quiet --tier matrix $$(grep -o '^tests/[^ ]*' .ci/matrix-tests)
+	$(IN_MATRIX); $(BIN)/pytest --quiet $(PARALLEL) $(if $(filter oldest,$*),-n 2,-n 0) --run $*
 endif
 
 check: setup static-checks ## Lint, types, import rules and the quick tests without servers
-	$(BIN)/pytest -n 2 -m "not slow" $(UNIT_TESTS)
+	$(BIN)/pytest -n 2 --run quick $(UNIT_TESTS)
 
 docs: setup ## Build the manual into build/docs
 	$(BIN)/sphinx-build --quiet --fail-on-warning --fresh-env docs build/docs
@@ -101,10 +99,13 @@ services: $(VENV)/.runtime servers ## Start the servers in the background; print
 services-stop: $(VENV)/.runtime ## Stop what `make services` started
 	@$(PYTHON) -m config.servers stop
 
+quick-tests:
+	$(BIN)/pytest $(PARALLEL) --run quick
+
 static-checks:
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
-	DEMO=1 $(BIN)/mypy --num-workers 2
+	DEMO=1 $(BIN)/mypy
 	$(BIN)/lint-imports
 
 test-servers:

@@ -26,7 +26,7 @@ def main(action: str) -> int:
         case "versions":
             postgresql = binaries.describe(binaries.postgresql() / "postgres")
             redis = binaries.describe(binaries.redis())
-            sys.stdout.write(f"PostgreSQL {postgresql}, Redis {redis}\n")
+            sys.stdout.write(f"{postgresql}, {redis}\n")
         case _:
             sys.stderr.write(__doc__ or "")
             return 2

@@ -99,8 +99,9 @@ def zookeeper() -> tuple[str, str]:
 
 
 def describe(program: Path) -> str:
-    """Return the version and the path of ``postgres`` or ``redis-server``."""
-    return f"{'.'.join(map(str, _version(program)))} ({program})"
+    """Return the product, the version and the path of ``postgres`` or ``redis-server``."""
+    product = "PostgreSQL" if program.name == "postgres" else _banner(program).partition(" ")[0]
+    return f"{product} {'.'.join(map(str, _version(program)))} ({program})"
 
 
 def _hint(package: str, *, brew: str) -> str:
@@ -148,12 +149,15 @@ def _wheel(module: str) -> Path | None:
 
 def _version(program: Path) -> tuple[int, ...]:
     """Return the version that a program reports, or (0,) if it does not run."""
+    found = re.search(r"(?:\) |v=)(\d+(?:\.\d+)*)", _banner(program))
+    return tuple(map(int, found[1].split("."))) if found else (0,)
+
+
+def _banner(program: Path) -> str:
+    """Return a text such as "postgres (PostgreSQL) 15.9" or "Redis server v=7.0.15", or ""."""
     try:
-        text = subprocess.run(  # noqa: S603 - a path this module found
+        return subprocess.run(  # noqa: S603 - a path this module found
             [program, "--version"], capture_output=True, text=True, timeout=10, check=True
         ).stdout
     except OSError, subprocess.SubprocessError:
-        return (0,)
-    # "postgres (PostgreSQL) 15.9 (Debian ...)", "Redis server v=7.0.15 sha=..."
-    found = re.search(r"(?:\) |v=)(\d+(?:\.\d+)*)", text)
-    return tuple(map(int, found[1].split("."))) if found else (0,)
+        return ""

@@ -28,7 +28,7 @@ from tests.support.adoption.tutorial_reader import (
 from tests.support.scratch_databases import drop_database, scratch_database
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 ROOT = Path(__file__).resolve().parents[2]
 GIT_URL = f"git+file://localhost{ROOT}"

@@ -18,7 +18,7 @@ def imports_by_file():
         yield path, sorted(found, key=lambda node: node.lineno)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_every_deferred_import_of_concord_succeeds():
     deferred = {
         (node.module, alias.name)
@@ -41,7 +41,7 @@ def test_every_lazy_export_exists():
             getattr(package, name)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_redis_is_imported_before_its_submodules():
     """Threads that enter a package through different submodules can deadlock."""
     first = {

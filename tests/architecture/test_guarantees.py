@@ -43,12 +43,14 @@ def test_readme_names_only_guarantees_of_the_manual():
     assert in_readme <= set(names()), f"list each guarantee of the README in {MANUAL_PAGE}"
 
 
+@pytest.mark.cases(quick=0)
 def test_each_guarantee_has_a_test(marked):
     untested = set(names()) - {test.guarantee for test in marked}
 
     assert not untested, f"no test is marked `guarantee(name=...)` for {sorted(untested)}"
 
 
+@pytest.mark.cases(quick=0)
 def test_each_marker_names_a_guarantee(marked):
     known = names()
     unknown = [(each.test, each.guarantee) for each in marked if each.guarantee not in known]
@@ -56,7 +58,8 @@ def test_each_marker_names_a_guarantee(marked):
     assert not unknown, f"the `name=` of these markers must be one of {known}: {unknown}"
 
 
+@pytest.mark.cases(quick=0)
 def test_make_test_runs_each_marked_test(marked):
-    left_out = [each.test for each in marked if not each.is_in_core_tier]
+    left_out = [each.test for each in marked if not each.is_quick]
 
-    assert not left_out, f"`make test` runs no case of {left_out}; see `core` in CONTRIBUTING.md"
+    assert not left_out, f"`make test` runs no case of {left_out}; do not skip or isolate them"

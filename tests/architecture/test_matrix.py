@@ -14,8 +14,12 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
+from config.servers import binaries
 from coordination.optional_packages import CELERY_BEAT
 from tests.support.adoption.matrix import ROOT, WHEEL
+from tests.support.environment import lacks
+
+pytestmark = pytest.mark.cases(oldest="all", newest="all", valkey="all")
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 PYTHON = (ROOT / ".python-version").read_text().strip()
@@ -58,14 +62,7 @@ def test_classifiers_name_the_tested_python_and_django():
     assert f"{django.major}.{django.minor}" == claimed("Django")[-1]
 
 
-def test_listed_tests_exist():
-    for line in lines_of(".ci/matrix-tests"):
-        path, _, name = line.removesuffix(" core").partition("::")
-        assert (ROOT / path).exists()
-        assert not name or f"def {name}(" in (ROOT / path).read_text()
-
-
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, oldest=0, newest=0, valkey=0)
 def test_make_replaces_the_venv_of_another_python(tmp_path):
     for name in ("Makefile", ".python-version"):
         shutil.copy(ROOT / name, tmp_path)
@@ -96,7 +93,7 @@ def test_newest_servers_are_optional(tmp_path):
 
     done = subprocess.run(command, env={"PATH": tmp_path}, capture_output=True, check=True)
 
-    assert b"this machine's PostgreSQL and Redis" in done.stderr
+    assert b"this machine's servers" in done.stderr
 
 
 @in_matrix
@@ -117,3 +114,15 @@ def test_concords_deprecation_warnings_are_errors_in_subprocesses(module, status
     code = f"import warnings; __name__ = {module!r}; warnings.warn('', PendingDeprecationWarning)"
 
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == status
+
+
+@in_matrix
+def test_each_end_has_its_servers():
+    own = Path(sys.prefix, "servers").resolve()
+    if ROOT.name != "oldest" and not shutil.which("micromamba"):
+        pytest.skip(lacks(f"the {ROOT.name} end has no new servers without micromamba"))
+
+    assert binaries.postgresql().is_relative_to(own) == (ROOT.name == "newest")
+    assert binaries.rabbitmq().is_relative_to(own) == (ROOT.name == "newest")
+    assert binaries.redis().is_relative_to(own) == (ROOT.name != "oldest")
+    assert binaries.describe(binaries.redis()).startswith("Valkey") == (ROOT.name == "valkey")

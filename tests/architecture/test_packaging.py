@@ -35,7 +35,7 @@ def _imported() -> set[str]:
     return found - sys.stdlib_module_names - set(PACKAGES)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_every_import_of_the_packages_is_a_declared_dependency() -> None:
     names = {each.name.lower() for each in _declared()}
     homes = packages_distributions()
@@ -49,6 +49,7 @@ def test_every_import_of_the_packages_is_a_declared_dependency() -> None:
     assert undeclared == set()
 
 
+@pytest.mark.cases(oldest="all")
 def test_the_tested_versions_are_within_the_declared_bounds() -> None:
     assert [str(each) for each in _declared() if version(each.name) not in each.specifier] == []
 

@@ -112,7 +112,7 @@ def find_patches(source, own_attributes=()):
                 yield f"{node.lineno}: {path}"
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_libraries_are_patched_only_in_their_patch_modules():
     sources = {
         path.relative_to(ROOT).as_posix(): path.read_text()

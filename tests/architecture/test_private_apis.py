@@ -14,6 +14,8 @@ import pytest
 from django.dispatch import Signal
 from packaging.requirements import Requirement
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 ROOT = Path(__file__).resolve().parents[2]
 
 #: Distribution → object → names. `name` is an attribute of the object, `self.name` one that its
@@ -113,7 +115,7 @@ PRIVATE = {
     },
     "kombu": {
         "kombu:Connection": "_reraise_as_library_errors",
-        "kombu:Consumer": "self._active_tags",
+        "kombu:Consumer": "_basic_consume self._active_tags",
         "kombu.transport.redis:Channel": "_brpop_start _in_poll _lookup self.Client",
         "kombu.transport.redis:QoS": "ack reject restore_unacked restore_visible",
     },

@@ -1,82 +1,56 @@
-"""Which tests `make test`, `make test-all` and `make soak` select, and in which order."""
+"""Which cases of each test the runs take."""
 
-import json
 import os
 import re
 import subprocess
 import sys
+from functools import partial
 
 import pytest
 from django.conf import settings
 
 from config.servers.server_types import VARIABLES
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.cases(quick=0)
 
 MARKED = """
 import pytest
+cases = pytest.mark.cases
+on_stores = pytest.mark.parametrize("using", ["redis", "sqlite"])
 
-def test_quick(): ...
+@on_stores
+def test_plain(using): ...
 
 @pytest.mark.soak
 def test_long(): ...
 
-@pytest.mark.sample(2)
-@pytest.mark.parametrize("case", range(5))
+@cases(ci=2)
+@pytest.mark.parametrize("case", [*range(5), pytest.param("chosen", marks=cases(ci="all"))])
 def test_grid(case): ...
 
-@pytest.mark.sample(1, of="using")
+@cases(ci=1, of="using")
 @pytest.mark.parametrize("case", "xy")
-@pytest.mark.parametrize("using", ["redis", "sqlite"])
+@on_stores
 def test_input(using, case): ...
-"""
-CONTRACT = """
-import pytest
 
-@pytest.mark.parametrize("using", ["redis", "sqlite"])
-def test_{0}(using): ...
-"""
-GRID = {f"test_grid[{case}]" for case in range(5)}
-ON_REDIS = {"test_input[redis-x]", "test_input[redis-y]"}
-ON_SQLITE = {"test_input[sqlite-x]", "test_input[sqlite-y]"}
-TIERS = """
-import pytest
-
-def test_plain(): ...
-
-@pytest.mark.slow
-def test_slow(): ...
-
-@pytest.mark.alone
-def test_alone(): ...
-
-@pytest.mark.slow
-@pytest.mark.sample(0)
-@pytest.mark.parametrize("case", [1, pytest.param(2, marks=pytest.mark.core)])
-def test_marked(case): ...
-"""
-NEARER = """
-pytestmark = pytest.mark.core
-
-@pytest.mark.slow
-@pytest.mark.core
-def test_both(): ...
-
-@pytest.mark.core
-@pytest.mark.parametrize("case", [1, pytest.param(2, marks=pytest.mark.slow)])
-def test_slow_case(case): ...
-"""
-PAGES = """
-import pytest
-
+@cases(ci=0)
 def test_looks(): ...
 
-@pytest.mark.live_page("locks")
-def test_live(): ...
+@cases(quick="all")
+@pytest.mark.parametrize("using", ["redis", "sqlite", pytest.param("x", marks=pytest.mark.soak)])
+def test_feature(using): ...
 
-@pytest.mark.core
-@pytest.mark.live_page("queues")
-def test_live_in_core(): ...
+@pytest.mark.guarantee(name="fencing")
+@on_stores
+def test_promise(using): ...
+
+@pytest.mark.alone
+@cases(quick=1, newest=1)
+def test_timed(): ...
+
+@cases(oldest=1, newest="sqlite", valkey="redis")
+@on_stores
+def test_server(using): ...
 """
 SKIPPED = """
 import pytest
@@ -112,7 +86,7 @@ class Suite:
 
     def __init__(self, root):
         self.root = root
-        names = ("selection", "seeds", "shares", "durations", "untested")
+        names = ("selection", "seeds", "untested")
         plugins = " ".join(f"-p tests.support.plugins.{name}" for name in names)
         self.write("pytest.ini", f"[pytest]\naddopts = {plugins} --import-mode=importlib")
 
@@ -137,145 +111,81 @@ class Suite:
         return [line.partition("::")[2] for line in lines if "py::" in line]
 
 
-@pytest.fixture
-def marked(tmp_path):
-    suite = Suite(tmp_path)
-    suite.write("test_marked.py", MARKED)
+@pytest.fixture(scope="module")
+def marked(tmp_path_factory):
+    suite = Suite(tmp_path_factory.mktemp("suite"))
+    suite.write("tests/locks/contract/test_it.py", MARKED)
+    suite.write("tests/locks/unit/test_it.py", "def test_pure(): ...")
     return suite
 
 
-@pytest.fixture
-def packages(tmp_path):
+@pytest.fixture(scope="module")
+def runs(marked):
+    """The cases of each run."""
+    options = {name: [f"--run={name}"] for name in ("quick", "ci", "oldest", "newest", "valkey")}
+    options |= {"usual": [], "soak": ["--soak"]}
+    return {name: set(marked.collect(*arguments)) for name, arguments in options.items()}
+
+
+def of_test(name, cases):
+    return {case for case in cases if case.partition("[")[0] == name}
+
+
+def test_quick_run_has_the_unit_tests_one_case_of_a_guarantee_and_the_marked_cases(runs):
+    (promise,) = of_test("test_promise", runs["quick"])
+
+    assert runs["quick"] == {"test_pure", promise, "test_feature[redis]", "test_feature[sqlite]"}
+
+
+def test_ci_runs_each_case_once_on_the_pinned_libraries(runs):
+    pinned = [*runs["quick"], *runs["ci"], *runs["newest"]]
+
+    assert sorted(pinned) == sorted(runs["usual"] - {"test_looks"})
+    assert "test_timed" in runs["ci"]
+
+
+def test_ends_of_the_matrix_take_their_marked_cases(runs):
+    assert runs["oldest"] in ({"test_server[redis]"}, {"test_server[sqlite]"})
+    assert runs["newest"] == {"test_server[sqlite]"}
+    assert runs["valkey"] == {"test_server[redis]"}
+
+
+def test_only_the_soak_has_every_case(runs):
+    usual, soak = (partial(of_test, cases=runs[name]) for name in ("usual", "soak"))
+
+    assert (len(usual("test_grid")), len(soak("test_grid"))) == (3, 6)
+    assert "test_grid[chosen]" in runs["usual"]
+    assert usual("test_input") in (
+        {"test_input[redis-x]", "test_input[redis-y]"},
+        {"test_input[sqlite-x]", "test_input[sqlite-y]"},
+    )
+    assert usual("test_plain") == soak("test_plain")
+    assert usual("test_looks") == {"test_looks"}
+    assert {"test_long", "test_feature[x]"} <= runs["soak"] - runs["usual"]
+
+
+def test_choice_is_the_same_in_every_order_and_a_named_case_runs(marked, runs):
+    grid = of_test("test_grid", runs["soak"])
+    ids = [f"tests/locks/contract/test_it.py::{case}" for case in sorted(grid, reverse=True)]
+    left_out = min(grid - runs["usual"])
+
+    assert set(marked.collect(*ids)) == grid & runs["usual"]
+    assert marked.collect(f"tests/locks/contract/test_it.py::{left_out}") == [left_out]
+
+
+def test_misspelt_run_is_an_error(tmp_path):
     suite = Suite(tmp_path)
-    for package in ("locks", "queues"):
-        for kind in ("contract", "integration", "unit"):
-            test = CONTRACT.format(f"{package}_{kind}")
-            suite.write(f"tests/{package}/{kind}/test_it.py", test)
-    return suite
+    suite.write("test_it.py", "import pytest\n@pytest.mark.cases(qick=1)\ndef test_it(): ...")
+
+    assert "test_it.py::test_it: `cases` takes only" in suite.pytest()
 
 
-def test_sample_is_the_same_in_every_order(marked):
-    selected = set(marked.collect())
-
-    assert selected - GRID - ON_REDIS - ON_SQLITE == {"test_quick"}
-    assert len(selected & GRID) == 2
-    assert selected & (ON_REDIS | ON_SQLITE) in (ON_REDIS, ON_SQLITE)
-    backwards = [f"test_marked.py::{case}" for case in sorted(GRID, reverse=True)]
-    assert set(marked.collect(*backwards)) == selected & GRID
-
-
-def test_soak_runs_everything(marked):
-    everything = {"test_quick", "test_long", *GRID, *ON_REDIS, *ON_SQLITE}
-
-    assert set(marked.collect("--soak")) == everything
-
-
-def test_case_outside_the_sample_runs_when_it_is_named(marked):
-    left_out = min(GRID - set(marked.collect()))
-
-    assert marked.collect(f"test_marked.py::{left_out}") == [left_out]
-
-
-@pytest.mark.parametrize(
-    ("folder", "core"),
-    [("integration", ["test_plain", "test_marked[2]"]), ("faults", ["test_marked[2]"])],
-)
-def test_folders_and_markers_select_the_core_tier(tmp_path, folder, core):
-    suite = Suite(tmp_path)
-    suite.write(f"tests/locks/{folder}/test_it.py", TIERS)
-
-    assert suite.collect("--tier", "core") == core
-
-
-def test_nearer_marker_wins_between_core_and_slow(tmp_path):
-    suite = Suite(tmp_path)
-    suite.write("tests/locks/faults/test_it.py", TIERS + NEARER)
-
-    core = suite.collect("--tier", "core")
-
-    assert core == ["test_plain", "test_marked[2]", "test_both", "test_slow_case[1]"]
-
-
-def test_each_test_is_in_one_of_the_tiers_of_ci(packages):
-    packages.write("tests/locks/contract/test_more.py", MARKED + TIERS)
-
-    both = packages.collect("--tier", "core") + packages.collect("--tier", "ci-rest")
-
-    assert sorted(both) == sorted(packages.collect())
-
-
-def test_ci_adds_only_the_live_pages_of_the_dashboard(tmp_path):
-    suite = Suite(tmp_path)
-    suite.write("tests/dashboard/browser/test_it.py", PAGES)
-    suite.write("tests/locks/integration/test_it.py", TIERS)
-
-    assert suite.collect("--tier", "ci-rest") == ["test_live", "test_slow", "test_alone"]
-    assert suite.collect("--tier", "core", "tests/dashboard") == ["test_live_in_core"]
-
-
-def test_ci_runs_each_case_beyond_the_core_tier_in_one_part(tmp_path):
-    suite = Suite(tmp_path)
-    for package in ("whole", "wholesale", "sampled"):
-        tests = TIERS.replace("test_", f"test_{package}_")
-        suite.write(f"tests/{package}/integration/test_it.py", tests)
-    deselected = "tests/whole/integration/test_it.py::test_whole_marked"
-    suite.write(".ci/matrix-tests", f"tests/whole\n--deselect={deselected}\ntests/sampled core\n")
-
-    assert set(suite.collect("--tier", "matrix")) == {
-        "test_whole_plain",
-        "test_whole_slow",
-        "test_sampled_plain",
-        "test_sampled_marked[2]",
-    }
-    assert set(suite.collect("--tier", "ci-rest")) == {
-        "test_whole_alone",
-        "test_wholesale_slow",
-        "test_wholesale_alone",
-        "test_sampled_slow",
-        "test_sampled_alone",
-    }
-
-
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 def test_workflow_has_a_job_for_each_part_of_ci():
     parts = re.findall(r"(?m)^make (\S+)", (settings.BASE_DIR / ".ci/run").read_text())
     workflow = (settings.BASE_DIR / ".github/workflows/ci.yml").read_text()
 
     assert f"target: [{', '.join(parts)}]" in workflow
-
-
-@pytest.mark.core
-def test_processes_with_shares_import_each_file_once_and_report_a_failure(tmp_path):
-    suite = Suite(tmp_path)
-    for name in "abcde":
-        noting = f"with open('imports', 'a') as file: file.write('{name}')"
-        suite.write(f"tests/test_{name}.py", f"{noting}\ndef test_it(): assert '{name}' != 'e'")
-    suite.write("tests/shares.json", json.dumps({"tests/test_a.py": 9}))
-
-    output = suite.pytest("-p", "xdist", "-n", "2", "--shares")
-
-    assert "1 failed, 4 passed" in output
-    assert "[100%]" in output
-    assert sorted((tmp_path / "imports").read_text()) == list("abcde")
-
-
-def test_core_marker_can_limit_the_cases(tmp_path):
-    suite = Suite(tmp_path)
-    suite.write("tests/locks/contract/test_it.py", MARKED.replace("sample(2)", "core(2)"))
-
-    assert len(GRID.intersection(suite.collect("--tier", "core"))) == 2
-    assert GRID.issubset(suite.collect())
-
-
-@pytest.mark.parametrize(
-    ("folder", "marks", "count"),
-    [("contract", "[]", 1), ("contract", "pytest.mark.core", 2), ("unit", "[]", 2)],
-)
-def test_core_tier_has_one_case_of_a_test_that_uses_servers(tmp_path, folder, marks, count):
-    suite = Suite(tmp_path)
-    suite.write(f"tests/locks/{folder}/test_it.py", CONTRACT.format("it") + f"pytestmark = {marks}")
-
-    assert len(suite.collect("--tier", "core")) == count
 
 
 def test_only_a_random_run_depends_on_chance(tmp_path):
@@ -295,43 +205,13 @@ def test_only_a_random_run_depends_on_chance(tmp_path):
     assert has_failed
 
 
-def test_last_line_names_only_what_the_machine_lacks(packages):
-    packages.write("tests/dashboard/browser/test_it.py", SKIPPED)
+def test_last_line_names_only_what_the_machine_lacks(tmp_path):
+    suite = Suite(tmp_path)
+    suite.write("tests/dashboard/browser/test_it.py", SKIPPED)
 
-    last_line = packages.pytest().splitlines()[-1]
+    last_line = suite.pytest().splitlines()[-1]
 
     assert last_line == "Not tested: chromium is not installed (1 in tests/dashboard)"
-
-
-@pytest.mark.core
-@pytest.mark.parametrize("record", ["tests/durations.json", "tests/shares.json"])
-def test_files_with_a_recorded_duration_exist(record):
-    recorded = json.loads((settings.BASE_DIR / record).read_text())
-
-    assert [path for path in recorded if not (settings.BASE_DIR / path).exists()] == []
-
-
-def test_longest_files_start_first(packages):
-    record = {"tests/locks/unit/test_it.py": 20, "tests/queues/unit/test_it.py": 90}
-    packages.write("tests/durations.json", json.dumps(record))
-
-    assert packages.collect("-k", "redis")[:2] == [
-        "test_queues_unit[redis]",
-        "test_locks_unit[redis]",
-    ]
-
-
-def test_durations_of_long_files_are_recorded(packages):
-    packages.write(
-        "tests/locks/contract/conftest.py",
-        "import pytest\n"
-        "@pytest.hookimpl(tryfirst=True)\n"
-        "def pytest_runtest_makereport(call): call.duration = 10",
-    )
-
-    assert "60 s  tests/locks/contract/test_it.py" in packages.pytest("--record-durations")
-    record = json.loads((packages.root / "tests/durations.json").read_text())
-    assert record == {"tests/locks/contract/test_it.py": 60}
 
 
 @pytest.mark.timeout(600)

@@ -14,7 +14,7 @@ from tests.support.adoption.matrix import ROOT
 from tests.support.django_suite.sources import extract_tests, source_archive
 from tests.support.scratch_databases import scratch_database
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.timeout(900), pytest.mark.cases(oldest="all", newest="all")]
 
 SUPPORT = "tests.support.django_suite"
 #: Each label for `runtests.py`, and the fewest of its tests that must pass: about nine in ten.

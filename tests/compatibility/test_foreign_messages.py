@@ -17,7 +17,10 @@ from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import one
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+pytestmark = [
+    pytest.mark.django_db(transaction=True),
+    pytest.mark.cases(oldest="all", newest="all"),
+]
 
 CONSUMER = """
 import os, django

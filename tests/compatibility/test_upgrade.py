@@ -26,7 +26,7 @@ from tests.support.environment import missing
 from tests.support.scratch_databases import scratch_database
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 NEXT = "0.10.0"
 """The working tree's version. Until it is in `RELEASES`, the working tree writes its scenarios."""
@@ -284,9 +284,9 @@ def reports(upgrades, version):
 
 
 def case(version, *arguments):
-    """Return a test's parameters. `make test` takes the previous release, `test-all` the first."""
+    """Return a test's parameters. CI takes the first release and the previous one."""
     first, *_, last = [release for release in RELEASES if release != NEXT]
-    marks = {first: [], last: [pytest.mark.core]}.get(version, [pytest.mark.soak])
+    marks = {first: [], last: [pytest.mark.cases(oldest="all")]}.get(version, [pytest.mark.soak])
     return pytest.param(version, *arguments, marks=marks)
 
 

@@ -17,7 +17,7 @@ def templates(tmp_path_factory):
         yield folder
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("traffic", ["idle", "loaded"])
 @pytest.mark.parametrize("row", ROWS, ids=str)

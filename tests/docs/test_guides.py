@@ -16,8 +16,6 @@ call_command("migrate")
 ```
 """
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def template(tmp_path_factory):

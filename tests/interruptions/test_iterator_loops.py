@@ -20,7 +20,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 #: The calls that send statements before they need the replies.
-CORE_LABELS = ("distributed_transaction", "distributed_atomic")
+USUAL_LABELS = ("distributed_transaction", "distributed_atomic")
 
 
 def store_of(row):
@@ -28,8 +28,8 @@ def store_of(row):
 
 
 def case(row):
-    is_core = store_of(row) == "postgresql" and row.scene.label in CORE_LABELS
-    return pytest.param(row, id=row.id, marks=[pytest.mark.core] if is_core else [])
+    is_usual = store_of(row) == "postgresql" and row.scene.label in USUAL_LABELS
+    return pytest.param(row, id=row.id, marks=[pytest.mark.cases(ci="all")] if is_usual else [])
 
 
 # Sorted, because neighbours with one store share its world.
@@ -88,7 +88,6 @@ def add_with_hook(ctx):
     transaction.on_commit(lambda: seen_by_hook.append(pipelined_aliases()), using="bank_b")
 
 
-@pytest.mark.core
 def test_hook_runs_outside_pipeline_mode(worlds):
     worlds.of("postgresql")
 
@@ -99,7 +98,6 @@ def test_hook_runs_outside_pipeline_mode(worlds):
     assert seen_by_hook.pop() == []
 
 
-@pytest.mark.core
 def test_loop_goes_on_after_an_error_between_request_and_reply(worlds, monkeypatch):
     def fail(*args, **kwargs):
         raise concord.StoreUnavailable
@@ -113,7 +111,6 @@ def test_loop_goes_on_after_an_error_between_request_and_reply(worlds, monkeypat
         tx.submit()
 
 
-@pytest.mark.core
 def test_commit_succeeds_if_its_results_cannot_be_recorded(worlds, monkeypatch, caplog):
     worlds.of("postgresql")
     monkeypatch.setattr(store, "FINISH", "SELECT no_such_function(%s, %s, %s)")

@@ -19,7 +19,7 @@ from tests.support.queues import outbox
 from tests.support.slow_replies import delay_replies
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.core, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 USING = "proxied"
 
@@ -55,6 +55,7 @@ def down_after_writing(network, marker):
 
 
 @pytest.mark.guarantee(name="idempotency")
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize(
     "write",
     [

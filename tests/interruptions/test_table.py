@@ -13,7 +13,7 @@ from tests.support.interruptions.world import Worlds
 
 STORES = ("postgresql", "redis", "sqlite", "zookeeper", "paxos", "rabbitmq")
 #: Cheap cells that together cover each store and each way.
-CORE_CELLS = {
+USUAL_CELLS = {
     "postgresql-Counter.add-half_open",
     "postgresql-Lock.release-cut_short",
     "postgresql-atomic.two_databases-reset_after",
@@ -34,7 +34,7 @@ CORE_CELLS = {
 
 def cell(store, row, way):
     name = f"{store}-{row.id}-{way.name}"
-    marks = [pytest.mark.core] if name in CORE_CELLS else []
+    marks = [pytest.mark.cases(ci="all")] if name in USUAL_CELLS else []
     return pytest.param(store, row, way, id=name, marks=marks)
 
 
@@ -48,12 +48,11 @@ CELLS = [
 ]
 
 
-@pytest.mark.core
-def test_core_cells_cover_each_store_and_each_way():
-    core = [each.values for each in CELLS if each.id in CORE_CELLS]
-    assert len(core) == len(CORE_CELLS)
-    assert {store for store, _, _ in core} == set(STORES)
-    assert {way for _, _, way in core} == set(WAYS)
+def test_usual_cells_cover_each_store_and_each_way():
+    usual = [each.values for each in CELLS if each.id in USUAL_CELLS]
+    assert len(usual) == len(USUAL_CELLS)
+    assert {store for store, _, _ in usual} == set(STORES)
+    assert {way for _, _, way in usual} == set(WAYS)
 
 
 @pytest.fixture(scope="module")
@@ -62,7 +61,7 @@ def worlds(request, django_db_setup, django_db_blocker):
         yield worlds
 
 
-@pytest.mark.sample(20)
+@pytest.mark.cases(ci=20)
 @pytest.mark.django_db(transaction=True, databases="__all__")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("store", "row", "way"), CELLS)

@@ -7,7 +7,7 @@ import pytest
 from tests.support.setups.launching import PACKAGE, TIMEOUT_S, migrated_database
 from tests.support.supervisor.projects import in_background
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * TIMEOUT_S)]
+pytestmark = pytest.mark.timeout(2 * TIMEOUT_S)
 
 START_AGENT = "from tests.support.connections import apm_agent; apm_agent.install()"
 POOL = {"pool": {"min_size": 1, "max_size": 8, "timeout": 20}}
@@ -27,6 +27,7 @@ def two_databases(request, project, migrated):
         yield
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("two_databases")
 def test_every_primitive(project):
     project.passes("plain")
@@ -42,7 +43,7 @@ def test_every_primitive_on_sqlite(project):
     project.passes("plain")
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("two_databases")
 def test_every_role(project):
     project.settings["INSTALLED_APPS"].append(f"{PACKAGE}.traced")

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.setups.launching import PACKAGE, TIMEOUT_S
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * TIMEOUT_S)]
+pytestmark = pytest.mark.timeout(2 * TIMEOUT_S)
 
 SCENARIOS = f"{PACKAGE}.cache_scenarios"
 WSGI = f"{PACKAGE}.cache_wsgi"
@@ -89,7 +89,7 @@ UWSGI = [
 ]
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("command", "patch_first"),
     [(UWSGI, False), ([*GUNICORN, *GEVENT], False), ([*GUNICORN, *GEVENT], True)],

@@ -30,7 +30,10 @@ from tests.support.connections.postgresql_pair import pair
 from tests.support.databases import empty, switch_database
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+pytestmark = [
+    pytest.mark.django_db(transaction=True),
+    pytest.mark.cases(oldest="all", newest="all"),
+]
 
 DEADLINE_MS = 30_000
 WAL = "pg_current_wal_insert_lsn, pg_current_wal_lsn, pg_walfile_name"
@@ -128,7 +131,7 @@ def losses():
     return list(LossReport.objects.values_list("kind", flat=True))
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("name", ["fsync", "full_page_writes"])
 def test_operator_vouches_for_durable_storage(hosted, settings, name):
     with turned_off(hosted, name):

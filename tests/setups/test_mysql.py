@@ -2,10 +2,10 @@
 
 import pytest
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("migrate", [True, False], ids=["migrations", "no migrations"])
 def test_mysql_tables_and_unsupported_operations(project, mariadb, migrate):
     settings = project.settings

@@ -17,7 +17,7 @@ def with_tenants(project):
     return project
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     "scenario",
     ["requests_that_hold_every_pooled_connection", "commands_with_more_threads_than_connections"],
@@ -30,7 +30,7 @@ def test_pool_of_two_connections(project, scenario):
     project.python("-m", SCENARIOS, scenario)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("tuned", [False, True], ids=["defaults", "pool-and-other-settings"])
 def test_work_runs_in_the_tenant_of_its_caller(with_tenants, tuned):
     if tuned:
@@ -49,7 +49,6 @@ def test_concord_as_an_app_of_tenants_fails_the_checks(with_tenants):
         with_tenants.python("-m", "django", "check")
 
 
-@pytest.mark.core
 def test_once_has_a_record_for_each_tenant(with_tenants):
     with_tenants.settings["PUBLIC_SCHEMA_NAME"] = "shared"
 

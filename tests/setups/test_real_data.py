@@ -1,7 +1,7 @@
 """A project's tests never touch its real data, even if they use nothing of Concord's test tools."""
 
 import sqlite3
-from contextlib import closing
+from contextlib import closing, contextmanager
 
 import psycopg
 import pytest
@@ -10,9 +10,10 @@ from redis import Redis
 from coordination.connections.zookeeper.namespace_cleanup import delete_trees
 from coordination.connections.zookeeper.requests import GetChildren, GetData
 from coordination.connections.zookeeper.store import ZooKeeperStore
-from tests.support.setups.launching import ROOT, migrated_database
+from tests.support.connections.own_redis import OwnRedis
+from tests.support.setups.launching import ROOT, Project, migrated_database
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 SUITE = "tests.support.user_suites.careless"
 WITHOUT_DATABASE = (f"{SUITE}.Plain", f"{SUITE}.Simple")
@@ -70,17 +71,48 @@ class Config(AppConfig):
 """
 
 
-@pytest.fixture
-def site(project, migrated, tmp_path, monkeypatch):
-    """A project with the outbox, whose test database needs no migrations."""
+@pytest.fixture(autouse=True)
+def _leave_no_temporary_files(tmp_path, monkeypatch):
     temporary = tmp_path / "temporary"
     temporary.mkdir()
     monkeypatch.setenv("TMPDIR", str(temporary))
-    project.database["TEST"] = {"MIGRATE": False}
-    project.settings["COORDINATION"]["CELERY_OUTBOX"] = True
-    (tmp_path / "manage.py").write_text(MANAGE)
-    yield project
+    yield
     assert list(temporary.glob("concord-*")) == []
+
+
+@contextmanager
+def new_site(folder):
+    """Yield a project with the outbox, whose test database needs no migrations."""
+    redis = OwnRedis(folder, "--appendonly", "yes")
+    try:
+        with migrated_database() as database:
+            site = Project(folder, redis.url.removesuffix("/0"), database)
+            site.database["TEST"] = {"MIGRATE": False}
+            site.settings["COORDINATION"]["CELERY_OUTBOX"] = True
+            (folder / "manage.py").write_text(MANAGE)
+            yield site
+    finally:
+        redis.kill()
+
+
+@pytest.fixture
+def project(tmp_path):
+    """Replace the fixture that `all_stores` changes."""
+    with new_site(tmp_path) as site:
+        yield site
+
+
+@pytest.fixture
+def site(project):
+    return project
+
+
+@pytest.fixture(scope="module")
+def seeded(tmp_path_factory):
+    """A site with real data, for the tests that change neither its data nor its stores."""
+    with new_site(tmp_path_factory.mktemp("seeded")) as site:
+        seed(site)
+        yield site
 
 
 def seed(site):
@@ -122,11 +154,11 @@ def django_test(site, *arguments, start_method="fork"):
     return output
 
 
-def test_run_without_a_test_database(site):
-    before = seed(site)
+def test_run_without_a_test_database(seeded):
+    before = real_data(seeded)
 
-    assert "Ran 4 tests" in django_test(site, *WITHOUT_DATABASE)
-    assert real_data(site) == before
+    assert "Ran 4 tests" in django_test(seeded, *WITHOUT_DATABASE)
+    assert real_data(seeded) == before
 
 
 def test_run_on_sqlite_without_a_test_database(site):
@@ -138,28 +170,28 @@ def test_run_on_sqlite_without_a_test_database(site):
     assert real_data(site) == before
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("start_method", ["fork", "forkserver"])
-def test_parallel_run(site, start_method):
-    before = seed(site)
+def test_parallel_run(seeded, start_method):
+    before = real_data(seeded)
 
-    assert "Ran 9 tests" in django_test(site, SUITE, "--parallel", "2", start_method=start_method)
-    assert real_data(site) == before
+    assert "Ran 9 tests" in django_test(seeded, SUITE, "--parallel", "2", start_method=start_method)
+    assert real_data(seeded) == before
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("arguments", [(), ("-n", "2")], ids=["serial", "xdist"])
-def test_pytest_without_concords_plugin(site, arguments):
-    before = seed(site)
-    (site.folder / "pytest.ini").touch()
+def test_pytest_without_concords_plugin(seeded, arguments):
+    before = real_data(seeded)
+    (seeded.folder / "pytest.ini").touch()
     options = ["-c", "pytest.ini", "-p", "no:concord", "-p", "no:cacheprovider", "--noconftest"]
     file = ROOT / "tests" / "support" / "user_suites" / "careless.py"
 
-    done = site.python("-m", "pytest", *options, str(file), *arguments)
+    done = seeded.python("-m", "pytest", *options, str(file), *arguments)
 
     assert "11 passed" in done.stdout
     assert "Traceback" not in done.stderr, done.stderr
-    assert real_data(site) == before
+    assert real_data(seeded) == before
 
 
 def test_second_database_that_no_test_uses(site):
@@ -177,12 +209,13 @@ def test_second_database_that_no_test_uses(site):
         assert (real_data(site), rows(ledger)) == before
 
 
-def test_script_that_sets_django_up_before_it_calls_the_runner(site):
-    before = seed(site)
-    site.settings["INSTALLED_APPS"].remove("eager")
+def test_script_that_sets_django_up_before_it_calls_the_runner(seeded, monkeypatch):
+    before = real_data(seeded)
+    apps = [app for app in seeded.settings["INSTALLED_APPS"] if app != "eager"]
+    monkeypatch.setitem(seeded.settings, "INSTALLED_APPS", apps)
 
-    assert "Ran 4 tests" in site.python("-c", RUN_TESTS).stderr
-    assert real_data(site) == before
+    assert "Ran 4 tests" in seeded.python("-c", RUN_TESTS).stderr
+    assert real_data(seeded) == before
 
 
 def test_opt_out_uses_the_configured_stores(site):

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.setups.launching import migrated_database, new_database
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 SETUP = """
 import django

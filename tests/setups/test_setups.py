@@ -11,7 +11,7 @@ from tests.support.connections.mariadb import running_mariadb
 from tests.support.connections.postgresql_pair import pair
 from tests.support.setups.launching import PACKAGE, TIMEOUT_S, assert_no_failures, new_database
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * TIMEOUT_S)]
+pytestmark = pytest.mark.timeout(2 * TIMEOUT_S)
 
 GUNICORN = [
     sys.executable,
@@ -41,6 +41,7 @@ UWSGI = [
 ]
 
 
+@pytest.mark.cases(oldest="all")
 def test_connection_pool(project):
     project.database["OPTIONS"] = {"pool": {"min_size": 1, "max_size": 4, "timeout": 20}}
 
@@ -55,7 +56,7 @@ def test_read_replica_router(project):
     project.passes("lagging_replica")
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("level", [r"repeatable\ read", "serializable"])
 def test_default_isolation_level(project, level):
     project.database["OPTIONS"] = {"options": f"-c default_transaction_isolation={level}"}
@@ -83,7 +84,7 @@ def test_schema_per_tenant(project):
     project.passes("tenants")
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     "command",
     [
@@ -121,7 +122,7 @@ def test_mysql_with_stores_in_redis(project):
         project.passes("plain")
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("engine", ["sqlite3", "postgresql"])
 def test_users_own_tests(project, tmp_path, engine):
     if engine == "sqlite3":
@@ -135,7 +136,7 @@ def test_users_own_tests(project, tmp_path, engine):
     assert "Ran 2 tests" in done.stderr
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("scenario", ["frozen", "moved_to_the_future"])
 @pytest.mark.usefixtures("all_stores", "migrated")
 def test_clock_that_a_test_controls(project, scenario):

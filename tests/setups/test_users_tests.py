@@ -10,7 +10,7 @@ from coordination.connections.zookeeper.requests import GetChildren
 from coordination.connections.zookeeper.store import ZooKeeperStore
 from tests.support.setups.launching import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 SUITES = "tests.support.user_suites"
 WITHOUT_PYTEST = (
@@ -51,7 +51,7 @@ def use_database_store(project):
     project.settings["COORDINATION"]["DEFAULT"] = "database"
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("arguments", [(), ("--parallel", "2")], ids=["serial", "parallel"])
 def test_tests_on_sqlite_in_memory(project, development, arguments):
     use_database_store(project)
@@ -74,7 +74,7 @@ def test_run_without_a_test_database_uses_a_temporary_sidecar(project, developme
     assert "Ran 1 test" in django_test(project, f"{SUITES}.plain.WithoutDatabase")
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("arguments", [(), ("--parallel", "2")], ids=["serial", "parallel"])
 def test_tests_on_postgresql_without_migrations(project, arguments):
     use_database_store(project)

@@ -1,7 +1,6 @@
 """Finds the tests that are marked `guarantee`, and whether `make test` runs them.
 
-Folders, markers and several hooks decide the core tier, so this asks pytest itself, in a
-subprocess that loads this module as a plugin.
+It asks pytest itself, in a subprocess that loads this module as a plugin.
 """
 
 import json
@@ -12,8 +11,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
-#: How `make test` selects its tests.
-CORE_TIER = ("--tier", "core", "-m", "not alone")
 REPORT_VARIABLE = "CONCORD_GUARANTEE_REPORT"
 
 _collected = []
@@ -23,7 +20,7 @@ class MarkedTest(NamedTuple):
     test: str
     guarantee: str | None
     """None if the marker lacks `name=`."""
-    is_in_core_tier: bool
+    is_quick: bool
 
 
 def collect(folder):
@@ -35,7 +32,7 @@ def collect(folder):
     report = folder / "guarantees.json"
     inherited = {name: text for name, text in os.environ.items() if not name.startswith("PYTEST_")}
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-p", __name__, *CORE_TIER]
+        [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-p", __name__, "--run=quick"]
         + [str(path) for path in marked],
         cwd=ROOT,
         env=inherited | {REPORT_VARIABLE: str(report)},
@@ -53,8 +50,8 @@ def pytest_itemcollected(item):
 
 def pytest_collection_finish(session):
     running = [case for case in session.items if not _is_disabled(case)]
-    in_core_tier = set(_markers(running))
-    rows = [[*marker, marker in in_core_tier] for marker in dict.fromkeys(_markers(_collected))]
+    quick = set(_markers(running))
+    rows = [[*marker, marker in quick] for marker in dict.fromkeys(_markers(_collected))]
     Path(os.environ[REPORT_VARIABLE]).write_text(json.dumps(rows))
 
 

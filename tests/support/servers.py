@@ -19,13 +19,12 @@ import pytest
 
 from config.servers import Servers
 from config.servers.server_types import VARIABLES
+from tests.support.plugins.serverless import is_serverless
 from tests.support.quick_logins import hash_password_once
 
 #: More than the cores of a small machine, because tests mostly wait for servers.
 _PROCESSES = 3
 _WORKER = "PYTEST_XDIST_WORKER"
-#: Tests in folders with these names use no server.
-_SERVERLESS = {"unit", "architecture"}
 
 #: Server data goes here, so that commits do not queue for one disk. It still survives a kill.
 _MEMORY = Path("/dev/shm")  # noqa: S108 - private folders are made in it
@@ -94,4 +93,4 @@ def _need_servers(config: pytest.Config) -> bool:
         Path(os.path.relpath(name.partition("::")[0], config.rootpath))
         for name in options.file_or_dir
     ]
-    return not chosen or any(_SERVERLESS.isdisjoint(path.parts) for path in chosen)
+    return not chosen or not all(map(is_serverless, chosen))

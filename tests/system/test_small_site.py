@@ -67,7 +67,7 @@ class Site:
             return json.load(response)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("route", ["direct", "pgbouncer"])
 def test_no_request_fails_and_health_is_right(unconfigured, tmp_path, route):
     paths = [f"order/{number}" for number in range(ORDERS)]

@@ -112,6 +112,7 @@ def wait_for_sent(count):
     until(lambda: AlertDelivery.objects.filter(state="sent").count() == count)
 
 
+@pytest.mark.cases(quick=1)
 def test_opening_and_closing_are_sent_on_both_channels(hook, smtp, configure):
     configure(DASHBOARD_URL="https://example.com")
     row = incident("line\nbreak 锁")
@@ -148,7 +149,6 @@ def test_documented_function_verifies_the_signature(hook):
     assert not verify(SECRET, {}, body)
 
 
-@pytest.mark.slow
 def test_concurrent_senders_send_each_alert_once_and_in_order(hook, smtp):
     ids = [incident(f"store{n}", ended_s_ago=0).id for n in range(15)]
     with senders(4):
@@ -243,7 +243,6 @@ def test_old_deliveries_expire_and_are_pruned_with_their_incident(hook):
     assert not AlertDelivery.objects.exists()
 
 
-@pytest.mark.slow
 def test_hanging_webhook_does_not_delay_email(hook, smtp):
     hook.responding.clear()
     incident("first")
@@ -256,7 +255,6 @@ def test_hanging_webhook_does_not_delay_email(hook, smtp):
         wait_for_sent(4)
 
 
-@pytest.mark.slow
 def test_a_sender_needs_no_poll_for_a_pending_alert_or_after_a_wakeup(hook):
     incident("leased")
     repository.create_missing("webhook")
@@ -271,7 +269,6 @@ def test_a_sender_needs_no_poll_for_a_pending_alert_or_after_a_wakeup(hook):
     assert events(hook) == ["opened", "closed"]
 
 
-@pytest.mark.slow
 def test_stopping_does_not_wait_for_a_hanging_mail_server(smtp):
     smtp.responding.clear()
     incident()

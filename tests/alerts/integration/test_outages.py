@@ -102,7 +102,7 @@ def test_each_of_two_outages_has_one_id_and_a_matching_resolution(hook, mailoutb
     assert len(hook.received) == len(mailoutbox) == 6
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("shares", ["host", "redis"])
 def test_process_that_starts_during_a_later_outage_uses_its_id(hook, shares, request):
     if shares == "host":
@@ -119,7 +119,6 @@ def test_process_that_starts_during_a_later_outage_uses_its_id(hook, shares, req
     assert received(hook)[2:] == [("opened", 2)]
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("_without_redis")
 def test_process_that_shares_nothing_guesses_the_id_and_corrects_a_wrong_guess_later(hook):
     (first,) = see_outage(*see_database(process()))
@@ -135,7 +134,6 @@ def test_process_that_shares_nothing_guesses_the_id_and_corrects_a_wrong_guess_l
     assert received(hook)[2:] == [("opened", 2)]
 
 
-@pytest.mark.slow
 def test_outage_is_recorded_and_resolved_although_its_witness_has_died(hook):
     see_outage(*see_database(process()))
     see_database(process())
@@ -144,7 +142,6 @@ def test_outage_is_recorded_and_resolved_although_its_witness_has_died(hook):
     assert received(hook) == [("opened", 1), ("closed", 1)]
 
 
-@pytest.mark.slow
 def test_alert_that_failed_during_the_outage_keeps_its_id_afterwards(hook):
     hook.replies = [500, 500]
     see_database(*see_outage(process()))
@@ -152,7 +149,6 @@ def test_alert_that_failed_during_the_outage_keeps_its_id_afterwards(hook):
     assert (send_pending(), len(hook.received), received(hook)) == (1, 3, [("opened", 1)])
 
 
-@pytest.mark.slow
 def test_short_outage_is_neither_alerted_nor_recorded(hook):
     see_database(*see_outage(process(), lasting_ms=OPEN_AFTER_MS - 1))
 

@@ -7,6 +7,8 @@ from coordination.health.checks import check_alert_mail_backend, check_alerts
 from coordination.kernel.settings.parser import SettingsError, parse_settings
 from tests.support.alerts.mail_settings import use_mail_backend
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 SECRET = "whsec_" + "HUSH" * 8
 WEBHOOK = {"URL": "https://example.com/HUSH", "SECRET": SECRET}
 

@@ -5,8 +5,6 @@ import secrets
 import subprocess
 import sys
 
-import pytest
-
 import coordination
 from coordination import django_tasks
 from tests.support.supervisor.projects import UserProject, in_background
@@ -96,8 +94,6 @@ def test_every_export_is_listed():
     assert sorted([*DECLARATIONS, *ONLY_IMPORTED, *NEEDS_MODELS]) == sorted(EXPORTS)
 
 
-@pytest.mark.slow
-@pytest.mark.core
 def test_each_export_works_before_setup(tmp_path):
     project = UserProject(tmp_path, STORES % os.environ["REDIS_URL"])
     imports = [
@@ -136,7 +132,6 @@ def send(**_):
 """
 
 
-@pytest.mark.slow
 def test_worker_runs_a_locked_task_of_its_celery_module(tmp_path):
     settings = f"""{STORES % os.environ["REDIS_URL"]}
 COORDINATION["DEFAULT"] = "redis"

@@ -28,7 +28,7 @@ from tests.support.transactions.block.writes import add
 from tests.support.transactions.saga_runs import deliver, taken
 from tests.support.waiting import until
 
-pytestmark = [*WITH_LEDGERS, pytest.mark.core]
+pytestmark = WITH_LEDGERS
 
 # fmt: off
 BOUNDS = {
@@ -218,6 +218,7 @@ def excesses(path, trips):
     ]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("path", BOUNDS)
 def test_path_stays_within_its_round_trips_and_rows(site, path):
     samples = []

@@ -20,6 +20,8 @@ from coordination.transactions.core.types import Phase
 from coordination.transactions.messaging import dispatch
 from tests.support.transactions import broker
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 CATCH_ALL = {"*": {"queue": "all", "exchange": "all", "routing_key": "all"}}
 ONLY_ALL = {"task_create_missing_queues": False, "task_queues": [Queue("all")]}
 
@@ -145,7 +147,6 @@ dispatch.send(types.SimpleNamespace(state="granted", id="first", attempt=1))
 """
 
 
-@pytest.mark.slow
 def test_eager_continuation_runs_in_a_process_that_has_not_imported_concords_tasks():
     done = subprocess.run(
         [sys.executable, "-c", FRESH_PROCESS], capture_output=True, text=True, check=True

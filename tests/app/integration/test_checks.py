@@ -100,7 +100,6 @@ def test_e003_the_coordinator_is_not_postgresql(
     assert _check_ids(checks.check_coordinator) == ["E003"]
 
 
-@pytest.mark.slow
 def test_a_project_on_sqlite_alone_passes_the_checks_and_has_its_tables(tmp_path: Path) -> None:
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "db.sqlite3")}
     apps = ["django.contrib.contenttypes", "django.contrib.auth", "coordination"]

@@ -14,7 +14,7 @@ from tests.support.setups.launching import new_database
 ROOT = Path(__file__).resolve().parents[3]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("field", "actor", "use_tz"),
     [("UUIDField", str(uuid.UUID(int=7)), True), ("IntegerField", "0", False)],

@@ -10,7 +10,7 @@ from coordination.exceptions import InvalidArgument
 from tests.support.databases import ALIASES
 from tests.support.endless import endless
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 CALLS = {
     "publish_many": lambda items: queue("endless").publish_many(items),

@@ -9,8 +9,6 @@ from fnmatch import filter as matching
 
 import pytest
 
-pytestmark = pytest.mark.slow
-
 SETTINGS = """
 import environ
 SECRET_KEY = "first use"
@@ -82,13 +80,12 @@ def among(modules, patterns):
     return [module for pattern in patterns for module in matching(modules, pattern)]
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("redis", [False, True])
 def test_setup_loads_no_store(run, redis):
     assert among(run("", redis=redis), [*OTHER_STORES, *OTHER_PRIMITIVES, LOCK_STORE]) == []
 
 
-@pytest.mark.core
 def test_setup_admin_and_checks_load_neither_celery_nor_an_engine(run):
     before = """
 import first_use
@@ -123,6 +120,7 @@ assert app.amqp.router.route({}, "coordination.lock.acquire")["queue"].name == "
 """
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("before", "after"),
     [
@@ -140,7 +138,7 @@ def test_celery_app_gets_routes_and_receivers_whenever_it_is_created(run, before
     run(f"{after}{HAS_RECEIVERS}{USES_APP}", before=before)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     "module",
     [
@@ -168,6 +166,7 @@ def test_celery_app_without_fixups_gets_the_receivers(run):
     run(f"from celery import Celery; Celery('shop', fixups=[]).finalize(){HAS_RECEIVERS}")
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     "lookup",
     [
@@ -203,7 +202,7 @@ def test_postgresql_lock_loads_only_its_own_store(run):
     assert among(modules, [*OTHER_STORES, *OTHER_PRIMITIVES]) == []
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("build", "call"),
     [
@@ -302,6 +301,7 @@ asyncio.run(main())
     run(program, redis=True)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("patched", ["before setup", "after setup"])
 def test_first_use_in_greenlets(run, patched):
     patch = "from gevent import monkey; monkey.patch_all()"

@@ -9,7 +9,7 @@ from coordination import counter, fenced_value, queue
 from tests.support.connections.own_redis import as_only_store
 from tests.support.databases import ALIASES
 
-pytestmark = [pytest.mark.core, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 TTL_S = 200_000
 ABOUT_THE_TTL = pytest.approx(TTL_S, rel=0.01)
@@ -37,6 +37,7 @@ def set_fenced_value(using):
 
 
 @pytest.mark.guarantee(name="idempotency")
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize(
     "write", [add, publish, publish_through_outbox, add_to_window, set_fenced_value]
 )
@@ -48,6 +49,7 @@ def test_redis_keeps_the_result_for_op_id_ttl(own_redis, settings, write):
 
 
 @pytest.mark.guarantee(name="idempotency")
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("vendor", ["postgresql", "sqlite"])
 @pytest.mark.parametrize(
     ("write", "table"), [(add, "concord_counter_answer"), (publish, "concord_queue_answer")]

@@ -83,7 +83,7 @@ def output_lines(site, script):
     return subprocess.check_output(command, env=environment, text=True).splitlines()
 
 
-@pytest.mark.core
+@pytest.mark.cases(oldest="all")
 @pytest.mark.skipif(find_spec("django.tasks") is not None, reason="The backport is not used.")
 def test_old_django_tasks_is_an_error_only_with_the_backend(tmp_path):
     installed = Path(find_spec("django_tasks").origin).parent
@@ -98,7 +98,6 @@ def test_old_django_tasks_is_an_error_only_with_the_backend(tmp_path):
     assert "django-tasks>=0.12,<0.13, but the installed 0.9.0" in shown
 
 
-@pytest.mark.slow
 def test_package_that_cannot_be_imported_fails_only_its_feature(tmp_path):
     modules, constants, statements = zip(*FEATURES, strict=True)
     packages = [getattr(optional_packages, constant) for constant in constants]

@@ -4,8 +4,6 @@ import pytest
 
 from tests.support.supervisor.projects import UserProject
 
-pytestmark = pytest.mark.slow
-
 
 def test_shell_prefers_the_projects_models(tmp_path):
     models = "from django.db import models\nclass Event(models.Model): ..."
@@ -17,6 +15,7 @@ def test_shell_prefers_the_projects_models(tmp_path):
     assert done.stdout.split() == ["orders.Event", "coordination.Branch"]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("is_own", [True, False])
 def test_logs_of_a_dashboard_package_are_masked_only_if_it_is_concords(tmp_path, is_own):
     project = UserProject(tmp_path, files={"dashboard/__init__.py": ""} if is_own else {})

@@ -310,7 +310,6 @@ def first_use(typed):
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("typed", "expected"), CASES)
 def test_setting_works_or_check_names_the_cause(settings, with_addresses, typed, expected):
     for name, value in with_addresses(typed).items():

@@ -136,7 +136,6 @@ def test_only_one_listed_database_may_never_prepare(configure):
     assert "max_prepared_transactions" not in error.hint
 
 
-@pytest.mark.slow
 def test_never_prepare_beside_a_server_that_cannot(unconfigured, add_database, configure):
     add_database("plain", **unconfigured.database)
     configure("bank_a", "plain", NEVER_PREPARE=["bank_a"])
@@ -147,7 +146,6 @@ def test_never_prepare_beside_a_server_that_cannot(unconfigured, add_database, c
     assert "The setting is 0 for 'plain'." in warning.hint
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     ("cause", "fix"),
     [
@@ -232,7 +230,6 @@ def test_listed_database_is_probed_and_essential(add_database, configure):
     assert servers["ledger"].is_essential
 
 
-@pytest.mark.slow
 def test_commands_name_servers_at_their_default_settings(unconfigured, tmp_path):
     files = {"orders/urls.py": URLS, "orders/tasks.py": FUNCTION, "orders/consumers.py": FUNCTION}
     with scratch_database(unconfigured.url, "second") as bank:

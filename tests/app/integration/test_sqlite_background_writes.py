@@ -6,8 +6,6 @@ import pytest
 
 from tests.support.supervisor.projects import UserProject
 
-pytestmark = pytest.mark.slow
-
 BROKER = "CELERY_BROKER_URL = 'memory://'\n"
 OUTBOX = BROKER + "COORDINATION['CELERY_OUTBOX'] = True\n"
 SECOND = "DATABASES['local'] = DATABASES['default'] | {'NAME': 'local.sqlite3'}\n"
@@ -42,7 +40,6 @@ def named(output):
     return re.findall(r"'transaction_mode': 'IMMEDIATE' to DATABASES\['(\w+)'\]", output)
 
 
-@pytest.mark.core
 def test_migrate_names_the_mode_once_the_outbox_is_on(tmp_path):
     migrated = UserProject(tmp_path, OUTBOX).manage("migrate", "--plan")
 
@@ -79,6 +76,7 @@ CASES = {
 }
 
 
+@pytest.mark.cases(ci=2)
 @pytest.mark.parametrize(("source", "files", "aliases"), CASES.values(), ids=CASES)
 def test_each_background_writer_is_noticed(tmp_path, source, files, aliases):
     checked = UserProject(tmp_path, source, files).shell(WARN)

@@ -7,8 +7,6 @@ import pytest
 from tests.support.supervisor.projects import UserProject
 from tests.support.waiting import pass_time, until
 
-pytestmark = pytest.mark.slow
-
 SETTINGS = """
 import os
 from django.db.backends.signals import connection_created
@@ -158,6 +156,7 @@ def test_check_names_the_transaction_mode_until_it_is_set(project, monkeypatch):
     assert "W162" not in project.manage("check").stderr
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("backend", "warns"), [("orders.backends.Backend", True), ("orders.backends.Other", False)]
 )

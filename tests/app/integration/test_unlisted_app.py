@@ -5,8 +5,6 @@ import subprocess
 import sys
 import tomllib
 
-import pytest
-
 import coordination
 from tests.support.supervisor.projects import ROOT
 
@@ -92,8 +90,6 @@ def run_python(folder, *arguments):
     return done.stdout
 
 
-@pytest.mark.slow
-@pytest.mark.core
 def test_pytest_plugin_leaves_the_projects_tests_alone(tmp_path):
     (tmp_path / "test_project.py").write_text(TESTS)
     plugins = [f"-p{plugin}" for plugin in (*PLUGINS, "pytest_django.plugin")]
@@ -101,8 +97,6 @@ def test_pytest_plugin_leaves_the_projects_tests_alone(tmp_path):
     assert "1 passed, 1 skipped" in run_python(tmp_path, "-m", "pytest", "-Werror", *plugins)
 
 
-@pytest.mark.slow
-@pytest.mark.core
 def test_tools_can_read_the_attributes_of_every_package(tmp_path):
     import_error = run_python(tmp_path, "-c", READ_ATTRIBUTES, *PACKAGES)
 

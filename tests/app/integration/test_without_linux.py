@@ -9,8 +9,6 @@ from tests.support.deadlines import GENEROUS_S
 from tests.support.process_trees import assert_all_exit
 from tests.support.supervisor.projects import UserProject
 
-pytestmark = pytest.mark.slow
-
 ROUND_TRIP = """
 from coordination import queue
 jobs = queue("jobs", using="rabbitmq")
@@ -113,6 +111,7 @@ def send_two(**_):
 """
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("app", [{}, {"orders/celery.py": CELERY_APP}], ids=["ours", "projects"])
 def test_celery_pool_finds_tasks_and_closes_connections_between_them(tmp_path, settings, app):
     options = {"global_keyprefix": secrets.token_hex(4)}

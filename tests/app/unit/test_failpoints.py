@@ -122,7 +122,7 @@ def test_only_one_of_many_processes_fires(tmp_path: Path) -> None:
     assert len((tmp_path / "tx.vote.before.hit").read_text().split()) == 8
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_startup_fails_if_the_variable_is_set_but_failpoints_are_not_allowed(
     tmp_path: Path,
 ) -> None:

@@ -42,7 +42,7 @@ sys.exit(command.main())
 """
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize(
     ("statement", "status", "output"),
     [

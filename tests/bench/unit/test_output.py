@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.cases(quick=0)
 
 COMMAND = """
 import signal, sys
@@ -48,6 +48,7 @@ def test_a_table_reaches_the_pipe_although_the_part_is_killed_next(run_part):
     assert " ".join(process.stdout.split()) == "The method. The machine. first case ms lock 7"
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("last_statement", "status", "broken"),
     [("pass", 0, []), ("raise CaseFailed('timeout')", 1, ["example stopped early: timeout"])],

@@ -100,7 +100,7 @@ def test_failed_or_dead_process_is_reported() -> None:
     subprocess.run([sys.executable, "-c", CROWD], check=True, timeout=60)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize("parts", ["nothing", "counters,nothing"])
 def test_unknown_part_is_rejected_with_the_valid_names(parts: str) -> None:
     ran = subprocess.run(

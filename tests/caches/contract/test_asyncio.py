@@ -83,7 +83,7 @@ async def test_bad_input(cache: CoherentCache) -> None:
         assert await cache.aget("with space") is None
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 async def test_concurrent_calls_do_not_block_the_event_loop(cache: CoherentCache) -> None:
     keys = [f"key-{number}" for number in range(200)]
     await asyncio.gather(*(cache.aset(key, key) for key in keys))

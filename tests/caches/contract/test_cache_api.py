@@ -20,12 +20,15 @@ from tests.support.caches.backends import Make
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(valkey=1)
+
 
 class Unpicklable:
     def __getstate__(self) -> object:
         raise pickle.PicklingError("it holds a socket")
 
 
+@pytest.mark.cases(quick="all")
 def test_a_value_is_read_as_it_was_written(make: Make) -> None:
     here, elsewhere = make(), make(options={"MAX_STALENESS": 0})
     values = (
@@ -143,8 +146,7 @@ def test_incr_is_exact_beyond_lua_number_precision(cache: CoherentCache) -> None
     assert cache.incr("greatest", -(2**53) - 1) == -2
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 async def test_a_thousand_increments_at_once_add_up(make: Make) -> None:
     cache = make(options={"DEADLINE": 30})
     await cache.aset("key", 0)
@@ -163,7 +165,6 @@ def test_many_methods(cache: CoherentCache) -> None:
     assert cache.get_many(["a", "b", "c"]) == {"c": "c"}
 
 
-@pytest.mark.slow
 def test_large_batches_get_a_deadline_per_page(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     cache = make(options={"DEADLINE": 30, "MAX_STALENESS": 0})
     values = {f"key-{n}": n for n in range(3 * PAGE + 1)}

@@ -158,7 +158,7 @@ def test_reader_of_the_old_row_cannot_cache_it_after_the_commit(
     assert project.get_or_set("name", load) == "new"
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 def test_process_killed_after_its_commit_leaves_no_old_value(
     project: CoherentCache, make: Make, die_at: Callable[[str, Callable[[], object]], None]
 ) -> None:
@@ -203,7 +203,7 @@ def test_commits_whose_hooks_run_in_the_other_order_converge(project: CoherentCa
     assert project.get("name") == "second"
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_commit_succeeds_when_the_cache_is_unreachable(
     backend: str,
     settings: Settings,
@@ -226,8 +226,7 @@ def test_commit_succeeds_when_the_cache_is_unreachable(
     assert cache.get_or_set("name", load) == "new"
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_commit_waits_only_once_for_an_unreachable_cache(
     backend: str,
     settings: Settings,
@@ -269,7 +268,7 @@ def test_cache_outside_the_settings_is_rejected_in_a_transaction(make: Make) -> 
         make().delete_on_commit("name")
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_key_blocked_by_a_dead_transaction_can_be_cached_after_a_timeout(
     project: CoherentCache,
 ) -> None:

@@ -130,6 +130,7 @@ def test_increment_encrypts_a_clear_integer_and_keeps_its_expiry(
     assert store.call("PEXPIRETIME", redis_key(cache, "n")) == expires
 
 
+@pytest.mark.cases(ci=1)
 @ON_BOTH_SERVERS
 def test_rotation_under_load_loses_nothing(
     make: Make, use_keys: UseKeys, backend: str, settings, monkeypatch: pytest.MonkeyPatch

@@ -42,8 +42,7 @@ def expire(cache: CoherentCache) -> None:
     until(lambda: not cache.has_key("key"), "it ends")
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_a_thousand_callers_in_four_processes_compute_once(make: Make, tmp_path: Path) -> None:
     expire(make())
     start, calls = time.monotonic() + 1, tmp_path / "calls"
@@ -122,6 +121,7 @@ def test_error_reaches_waiters_and_the_next_call_retries(
     assert cache.get_or_set("key", lambda: "next") == "next"
 
 
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("change", ["delete", "clear", "set", "set for a moment"])
 def test_result_is_not_stored_after_a_concurrent_change(make: Make, change: str) -> None:
     cache, other = make(), make(options={"MAX_STALENESS": 0})
@@ -191,7 +191,7 @@ def test_value_is_recomputed_before_it_expires(cache: CoherentCache) -> None:
     until(read, "somebody is early")
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_failed_early_recomputation_returns_the_cached_value(cache: CoherentCache) -> None:
     failed = []
 
@@ -209,7 +209,7 @@ def test_failed_early_recomputation_returns_the_cached_value(cache: CoherentCach
     until(read, "somebody is early")
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 async def test_concurrent_async_callers_compute_once(cache: CoherentCache) -> None:
     calls = []
 

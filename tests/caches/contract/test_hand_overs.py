@@ -62,7 +62,7 @@ def count_round_trips(cache, monkeypatch):
     return sent
 
 
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("read", READS.values(), ids=READS)
 def test_read_after_a_hand_over_sees_an_earlier_write(reader, writer, read):
     writer.set("key", "new")
@@ -95,7 +95,7 @@ def test_check_for_one_key_does_not_vouch_for_a_changed_one(reader, writer):
     assert (reader.get("other"), reader.get("key")) == (1, "new")
 
 
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 def test_only_the_first_read_asks_redis(make, writer, monkeypatch):
     reader, keys = make(options=FOREVER), [f"key-{number}" for number in range(20)]
     writer.set_many(dict.fromkeys(keys, 1))

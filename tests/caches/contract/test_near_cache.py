@@ -33,7 +33,7 @@ def test_no_copies_are_kept_with_a_staleness_bound_of_zero(make: Make) -> None:
     assert not cache.tiers.near.copies
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 def test_probe_that_a_fork_interrupts_releases_only_its_own_mutex(make: Make) -> None:
     tiers = make().tiers
     listener = ChangeListener(tiers.values, tiers.near, resend_after_s=1)
@@ -46,7 +46,7 @@ def test_probe_that_a_fork_interrupts_releases_only_its_own_mutex(make: Make) ->
     assert not parents_mutex.locked()
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.alone
 def test_probe_that_was_not_sent_is_not_awaited(make: Make) -> None:
     cache = make(options={"MAX_STALENESS": 30})
@@ -60,8 +60,7 @@ def test_probe_that_was_not_sent_is_not_awaited(make: Make) -> None:
         until(lambda: not listener.is_probe_overdue(0), "nothing is awaited")
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_probes_keep_working_over_tls(make: Make, tls_url: str) -> None:
     cache = make(at=tls_url)
     vouched: list[float] = []

@@ -19,8 +19,7 @@ def copied(cache: CoherentCache) -> None:
     )
 
 
-@pytest.mark.sample(2)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("end", ["freeze", "kill"])
 def test_serve_returns_the_stale_copy_while_redis_is_down(
     make: Make, own_redis: OwnRedis, end: str
@@ -39,7 +38,7 @@ def test_serve_returns_the_stale_copy_while_redis_is_down(
         cache.get("another")
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_outage_is_detected_when_readers_find_no_idle_connection(
     make: Make, own_redis: OwnRedis, monkeypatch: pytest.MonkeyPatch
 ) -> None:

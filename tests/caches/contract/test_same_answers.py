@@ -162,7 +162,7 @@ def contents(read):
     }
 
 
-@pytest.mark.core
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("is_async", "options"), [(False, {}), (True, {}), (False, JSON)], ids=["sync", "async", "json"]
 )

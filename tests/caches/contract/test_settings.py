@@ -64,7 +64,6 @@ IGNORED: list[tuple[dict[str, Any], str]] = [
 ]
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(("options", "fix"), IGNORED)
 def test_option_without_effect_is_an_error_that_gives_the_fix(settings, options, fix):
     for serializer in ({}, {"SERIALIZER": f"{__name__}.OwnSerializer"}):

@@ -7,7 +7,7 @@ from coordination.runtime import clock
 from tests.support.caches.backends import is_copied
 from tests.support.waiting import pass_time, until
 
-pytestmark = pytest.mark.guarantee(name="bounded-staleness")
+pytestmark = [pytest.mark.guarantee(name="bounded-staleness"), pytest.mark.cases(valkey=1)]
 
 READS = {
     "get": lambda cache: cache.get("key"),
@@ -28,7 +28,7 @@ def reader(make, monkeypatch):
     return reader
 
 
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("backend", ["WriteNotifyCache"])
 @pytest.mark.parametrize("read", READS.values(), ids=READS)
 def test_copy_that_redis_has_not_confirmed_is_not_read_after_the_bound(reader, read):

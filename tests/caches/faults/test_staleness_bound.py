@@ -35,7 +35,7 @@ def place() -> SharedCacheSettings:
     )
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("message_loss", [0.0, 0.02, 0.2])
 def test_copies_converge_after_writes_stop(
@@ -60,7 +60,6 @@ def cache(place: SharedCacheSettings) -> Iterator[WriteNotifyCache]:
 
 
 @pytest.mark.guarantee(name="bounded-staleness")
-@pytest.mark.core
 def test_value_overwritten_in_flight_is_not_cached(
     cache: WriteNotifyCache, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -85,7 +85,6 @@ def assert_nothing_is_lost(cache: WriteBackCache, last: dict[int, int]) -> None:
     assert found.acknowledged == found.database
 
 
-@pytest.mark.slow
 def test_no_acknowledged_write_is_lost_when_processes_are_killed(
     open_cache: Open,
     start: Callable[[Callable[[], object]], WriteBackAgent],
@@ -123,7 +122,6 @@ def test_no_acknowledged_write_is_lost_when_processes_are_killed(
         assert all(before <= after for before, after in pairwise(versions))
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("step", STEPS)
 def test_next_flusher_completes_the_batch_of_a_killed_one(
     open_cache: Open,
@@ -145,7 +143,7 @@ def test_next_flusher_completes_the_batch_of_a_killed_one(
     assert len(logged()) == 8
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("step", STEPS)
 def test_flusher_frozen_past_its_lease_writes_nothing(
     open_cache: Open,

@@ -73,7 +73,6 @@ def test_owner_can_die_while_releasing_a_key(cache: MigratingCacheSettings, tmp_
     successor.tiers.close()
 
 
-@pytest.mark.core
 def test_resumed_owner_cannot_write_with_its_old_epoch(
     cache: MigratingCacheSettings, tmp_path: Path
 ) -> None:
@@ -126,6 +125,7 @@ def test_resumed_owner_does_not_read_its_old_copy(
     successor.tiers.close()
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("idle_s", [notification_listener.IDLE_S, 0.2])
 def test_node_drained_while_frozen_owns_nothing_when_resumed(
     cache: MigratingCacheSettings, tmp_path: Path, idle_s: float

@@ -55,7 +55,6 @@ def test_verdict_holds_with_evidence_once_copies_are_read(rates: CoherentCache) 
     assert len(record.processes) == 1
 
 
-@pytest.mark.slow
 def test_concurrent_auditors_count_each_read_once(rates: CoherentCache) -> None:
     rates.set("eur", 1.08)
     read_copies(rates, "eur")
@@ -80,7 +79,7 @@ def interrupted(read: Callable[..., object], by: Callable[[], object]) -> Callab
     return both
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("plant", "sentence"),
     [(notify_late, "arrived too late"), (write_without_notification, "never arrived")],
@@ -111,7 +110,6 @@ def test_read_past_its_bound_violates_the_verdict_with_evidence(
     assert CacheRecord.objects.get().disputed == ""
 
 
-@pytest.mark.slow
 def test_unreachable_redis_makes_the_verdict_unproven(
     rates: CoherentCache, settings: Settings
 ) -> None:

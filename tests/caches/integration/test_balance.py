@@ -132,7 +132,6 @@ def test_journal_is_counted_although_flushes_never_pause(stock, monkeypatch) -> 
     assert (balance(stock).missing, losses()) == (0, [])
 
 
-@pytest.mark.slow
 def test_operator_flushes_from_the_dashboard(stock: WriteBackCache) -> None:
     stock.set("a", 1)
     audit()

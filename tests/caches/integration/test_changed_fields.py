@@ -53,7 +53,6 @@ def retry(cache):
     flusher.leave()
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("source", [Products, DeletingSink])
 def test_calls_that_could_mean_the_row_are_rejected(cache, open_cache, source):
     cache = open_cache(source)
@@ -110,7 +109,6 @@ def test_rows_are_deleted_on_request(cache, open_cache):
         open_cache(Sink).delete_row(KEY)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     "between",
     ["rename", "rename forget", "rename clear", "rename forget load", "rename forget has_key",
@@ -238,7 +236,6 @@ def test_touch_writes_nothing(cache, open_cache, source, key):
     assert cache.get(key) in (9, row(stock=9))
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("then", ["retry", "set", "touch"])
 def test_rejected_change_keeps_its_fields(cache, then):
     change(cache, price=2, maker_id=7)

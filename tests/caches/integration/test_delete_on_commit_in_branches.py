@@ -59,7 +59,6 @@ def test_value_is_deleted_when_the_branch_commits() -> None:
     assert not CacheRemoval.objects.using("bank_a").exists()
 
 
-@pytest.mark.slow
 def test_sweeper_deletes_the_value_if_the_caller_does_not() -> None:
     cache.set("cents", 100)
     with pytest.raises(ZeroDivisionError):

@@ -39,7 +39,6 @@ def run(cache, steps):
     assert cache.flush()
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     "steps",
     [
@@ -61,7 +60,6 @@ def test_deleted_row_stays_deleted(cache, steps):
     assert (found.dead, found.journal, found.missing) == (0, 0, 0)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     "steps",
     [
@@ -121,7 +119,6 @@ def test_default_from_an_overridden_load_creates_its_row(open_cache):
     assert Product.objects.get().stock == 1
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(("third_load", "total"), [("forget", 4), ("set flush forget", 8)])
 def test_incr_succeeds_although_every_load_is_evicted(open_cache, third_load, total):
     interference = iter(["forget", "clear forget", third_load])

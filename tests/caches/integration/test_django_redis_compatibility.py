@@ -21,6 +21,8 @@ from coordination.exceptions import NotSupportedByStore, OutcomeUnknown, StoreUn
 from tests.support.caches.backends import entry, location
 from tests.support.connections.redis_sentinel import location as sentinels
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 __all__ = ["sentinels"]
 
 CLIENT = {"CLIENT_CLASS": "django_redis.client.DefaultClient"}
@@ -315,7 +317,6 @@ def test_sentinel_client(make, sentinels):
     assert cache.keys("*") == ["key"]
 
 
-@pytest.mark.slow
 def test_extra_methods_in_a_cluster(make, redis_cluster):
     expected = list(exercise(make()))
 

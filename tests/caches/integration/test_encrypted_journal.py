@@ -163,7 +163,6 @@ def test_entries_of_django_redis_still_open(
     assert store.call("EXISTS", cache.name_of("n")) == 0
 
 
-@pytest.mark.slow
 def test_failures_of_the_source_are_on_the_caches_page(
     open_cache: Open, use_keys: UseKeys, monkeypatch, caplog
 ) -> None:

@@ -42,7 +42,6 @@ def entry(location: str, **options: Any) -> dict[str, Any]:
     }
 
 
-@pytest.mark.slow
 def test_flushes_until_stopped_and_then_drains_the_journal(
     shop: None, location: str, process_environment: dict[str, str]
 ) -> None:
@@ -149,7 +148,6 @@ def test_e160_reports_durability_that_redis_cannot_provide(
     assert found.id == "concord.W160"
 
 
-@pytest.mark.slow
 @pytest.mark.django_db(transaction=True, databases="__all__")
 def test_doctor_fails_until_redis_provides_the_durability(installed, own_redis, settings, capsys):
     settings.CACHES = {"default": entry(own_redis.url, DURABILITY="aof")}

@@ -75,7 +75,7 @@ def name():
     return f"test:{uuid4().hex}"
 
 
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize(
     "get", [lambda: Client().get("/"), lambda: async_to_sync(AsyncClient().get)("/")]
 )
@@ -93,7 +93,7 @@ def test_mark_precedes_the_projects_own_receivers(value):
         assert signal.receivers[0][1] is hand_overs.mark
 
 
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("is_async", [False, True])
 async def test_message_to_a_channels_consumer(value, is_async):
     class Sync(SyncConsumer):
@@ -112,7 +112,7 @@ async def test_message_to_a_channels_consumer(value, is_async):
     socket.stop()
 
 
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize(
     "wrap", [CookieMiddleware, lambda inner: ProtocolTypeRouter({"websocket": inner})]
 )
@@ -171,7 +171,7 @@ LOCKS = {
 }
 
 
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("make", LOCKS.values(), ids=LOCKS)
 def test_lock(value, name, make):
     async def read_under_lock():
@@ -223,7 +223,7 @@ def database(request, value):
         chosen.connection.close()
 
 
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 def test_statement_with_autocommit_off(value, database):
     database.set_autocommit(False)
     try:
@@ -266,7 +266,7 @@ class TestPostgreSQL:
             cursor.execute("SELECT pg_advisory_unlock(4711)")
 
 
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize(
     ("backend", "has_hooks"),
     [("django_redis.cache.RedisCache", False), ("coordination.caches.WriteNotifyCache", True)],

@@ -9,7 +9,6 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-@pytest.mark.slow
 def test_next_auditor_counts_each_read_once(rates, die_at):
     rates.set("eur", 1.08)
     read_copies(rates, "eur")

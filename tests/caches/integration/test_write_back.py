@@ -27,6 +27,8 @@ from tests.support.shop.sources import Offers
 from tests.support.transactions.branch_modes import LITE, sqlite
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(valkey=1)
+
 
 def evict(cache: WriteBackCache) -> int:
     """Delete all values as Redis eviction would, and return how many there were."""
@@ -46,7 +48,6 @@ def test_a_write_is_in_the_database_after_the_flush(open_cache: Open) -> None:
     assert (found.id, found.name, found.price, found.labels) == (7, "new", 1.5, {"x": [1]})
 
 
-@pytest.mark.slow
 def test_reads_do_not_wait_forever_for_the_database(
     open_cache: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -144,7 +145,6 @@ class Lite(Offers):
     using = LITE
 
 
-@pytest.mark.slow
 def test_rows_in_sqlite_are_written_and_compared_too(
     installed: None, transactional_db: None, location: str, tmp_path: Path
 ) -> None:
@@ -393,7 +393,6 @@ def test_outcome_is_unknown_if_durability_cannot_be_confirmed(
     cache.tiers.close()
 
 
-@pytest.mark.slow
 def test_write_that_no_replica_confirms_raises_outcome_unknown(tmp_path: Path) -> None:
     folders = [tmp_path / name for name in ("primary", "replica")]
     for folder in folders:

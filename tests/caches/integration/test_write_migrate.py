@@ -89,7 +89,6 @@ def test_an_owner_reads_from_memory_alone(node: Node, own_redis: OwnRedis) -> No
         own_redis.thaw()
 
 
-@pytest.mark.slow
 def test_an_owner_that_lost_its_lease_reads_what_others_wrote(node: Node) -> None:
     first, second = node(), node()
     first.set("key", 1)
@@ -215,7 +214,6 @@ print(cache.owner("key") == cache.node)
 """
 
 
-@pytest.mark.slow
 def test_writer_does_not_wait_for_an_exited_process(node: Node, location: str) -> None:
     heir = node()
     prefix = name_of(heir, "").decode().partition(":")[0]
@@ -244,7 +242,6 @@ def test_forked_child_is_a_separate_node(node: Node) -> None:
     assert newest(parent, "key") == 2
 
 
-@pytest.mark.slow
 def test_clear_invalidates_the_local_copies_of_owners(node: Node) -> None:
     first, second = node(), node()
     for number in range(20):
@@ -253,7 +250,6 @@ def test_clear_invalidates_the_local_copies_of_owners(node: Node) -> None:
         assert newest(first, "key") is None
 
 
-@pytest.mark.slow
 def test_home_policy_follows_the_hash_ring(node: Node) -> None:
     nodes = [node(OWNER="home") for _ in range(3)]
     names = {key: name_of(nodes[0], key) for key in (f"key-{number}" for number in range(30))}

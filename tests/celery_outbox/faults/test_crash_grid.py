@@ -57,7 +57,7 @@ class Cell:
         return self.victim in ("main", "child") and POINTS[self.point].role == "worker"
 
 
-CORE = [
+USUAL = [
     Cell("caller", "caller_published", "plain", "return"),
     Cell("main", "after_commit", "once", "replacement"),
     Cell("main", "ran", "once", "retry"),
@@ -65,7 +65,9 @@ CORE = [
 ]
 CELLS = [Cell(*each) for each in product(VICTIMS, POINTS, KINDS, ENDINGS)]
 CASES = [
-    pytest.param(cell, id=str(cell), marks=[pytest.mark.core] if cell in CORE else [])
+    pytest.param(
+        cell, id=str(cell), marks=[pytest.mark.cases(quick="all")] if cell in USUAL else []
+    )
     for cell in CELLS
     if cell.is_possible
 ]
@@ -79,7 +81,7 @@ def grid(request, servers):
 
 
 @pytest.mark.guarantee(name="celery-outbox")
-@pytest.mark.sample(4)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("cell", CASES)
 def test_kill_loses_and_doubles_nothing(grid, cell):
     key = grid.new_key()

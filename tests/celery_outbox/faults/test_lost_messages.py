@@ -26,6 +26,7 @@ def occupy(site, queue, task="plain"):
     site.wait(lambda: site.starts(f"{queue} gate"))
 
 
+@pytest.mark.cases(valkey=1)
 @overlapping
 def test_killed_worker_repeats_only_what_may_run_again(site):
     worker = site.worker("killed", slots=3, prefetch=50).ready()

@@ -15,7 +15,9 @@ REQUESTS = {
     "all": r"^PUBLISH|^COMMIT|^BEGIN|concord_celery_(message|save)|concord_inbox",
 }
 CASES = [
-    pytest.param("redis", "writes", "transaction", "plain", "return", marks=pytest.mark.core),
+    pytest.param(
+        "redis", "writes", "transaction", "plain", "return", marks=pytest.mark.cases(quick="all")
+    ),
     *(("redis", "all", "transaction", *each) for each in product(KINDS, ENDINGS)),
     *(("redis", "all", way, "plain", "return") for way in ("autocommit", "sweeper", "vanished")),
     *(
@@ -39,7 +41,7 @@ def lossy(request, servers):
 
 
 @pytest.mark.guarantee(name="celery-outbox")
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(("lossy", "requests", "way", "kind", "then"), CASES, indirect=["lossy"])
 def test_lost_reply_loses_and_doubles_nothing(lossy, requests, way, kind, then):

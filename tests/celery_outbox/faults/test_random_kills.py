@@ -10,7 +10,6 @@ from tests.support.celery_outbox.site_workload import QUEUE, CeleryWorkload
 SEED = int(os.environ.get("PROPERTY_SEED", "1"))
 
 
-@pytest.mark.core
 def test_each_kind_of_kill_loses_and_doubles_nothing(request, servers):
     with celery_site(request, "redis") as site:
         workload = CeleryWorkload(site, servers, SEED)

@@ -15,6 +15,7 @@ def on_topic(**arguments):
     return {"QUEUES": {"celery": queue | {"queue_arguments": arguments}}}
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("broker", BROKERS)
 def test_queue_that_the_caller_does_not_know_runs_its_copy(request, broker):
     with celery_site(request, broker) as site:

@@ -44,8 +44,8 @@ def settled(site, key):
     return site.wait(lambda: site.sql(f"SELECT state, reason FROM {of_task} <> 'saved'", key))[0]
 
 
-@pytest.mark.core(1)
 @pytest.mark.guarantee(name="celery-outbox")
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("route", ROUTES)
 def test_killed_caller_leaves_at_most_one_copy(site, route):
     queue = ROUTES[route][0]
@@ -66,6 +66,7 @@ def test_killed_caller_leaves_at_most_one_copy(site, route):
         assert site.depth(queue) == copies, failpoint
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("route", ROUTES)
 def test_stalled_link_delays_a_task_and_needs_no_operator(site, route):
     queue, port = ROUTES[route][0], urlsplit(site.broker.url).port
@@ -84,6 +85,7 @@ def test_stalled_link_delays_a_task_and_needs_no_operator(site, route):
         caller.kill()
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("site", ["redis"], indirect=True)
 @pytest.mark.parametrize("ending", ["exit", "multiprocessing", "gevent"])
 def test_deferred_mark_is_written_once_when_its_process_ends(site, ending):

@@ -59,7 +59,7 @@ class Cell:
         return self.ending == "commit" or context.step != "decided"  # which retries for ever
 
 
-CORE = [
+USUAL = [
     Cell("atomic_request"),
     Cell("async_view", savepoint="atomic", ending="rollback"),
     Cell("async_to_sync_in_atomic"),
@@ -71,7 +71,7 @@ CORE = [
 def all_cells():
     """Cover each context at each level, direct and pooled, and with a rollback."""
     chance = random.Random(1)
-    cells = set(CORE)
+    cells = set(USUAL)
     for name, level in product(FACTORS["name"], FACTORS["level"]):
         variants = [Cell(name, level, *rest) for rest in product(*list(FACTORS.values())[2:])]
         possible = [cell for cell in variants if cell.is_possible]
@@ -86,12 +86,12 @@ def all_cells():
 
 
 CASES = [
-    pytest.param(cell, id=str(cell), marks=[pytest.mark.core] if cell in CORE else [])
+    pytest.param(cell, id=str(cell), marks=[pytest.mark.cases(ci="all")] if cell in USUAL else [])
     for cell in all_cells()
 ]
 
 
-@pytest.mark.sample(10)
+@pytest.mark.cases(ci=10)
 @pytest.mark.parametrize("cell", CASES)
 def test_tasks_follow_the_callers_transaction(cell, contexts, default_level, tmp_path, request):
     request.addfinalizer(lambda: task_cancelled.disconnect(dispatch_uid=TASK))

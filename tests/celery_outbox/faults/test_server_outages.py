@@ -45,7 +45,6 @@ def test_loss_of_the_broker_is_no_purge(request, broker, fault):
         print(f"The last task was sent {sent_us / 1e6 - back_at:.0f} s after the broker's return.")
 
 
-@pytest.mark.slow
 def test_worker_outlasts_a_redis_that_dies_during_its_task(request):
     with celery_site(request, "redis") as site:
         worker = site.worker(QUEUE).ready()

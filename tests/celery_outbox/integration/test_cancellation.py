@@ -29,7 +29,7 @@ with warnings.catch_warnings(action="ignore"):  # its docstrings have invalid es
     from celery_once import QueueOnce
     from celery_once.backends import redis as once_redis
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 BREAK_FOREIGN_KEY = "INSERT INTO auth_user_groups (user_id, group_id) VALUES (-1, -1)"
 
@@ -249,7 +249,6 @@ def test_once_task_that_fails_cancels_what_it_has_sent(shop, cancelled, as_in_pr
     assert values(cancelled) == ["undone"]
 
 
-@pytest.mark.slow
 def test_database_without_the_table_cancels_its_tasks(shop, cancelled, as_in_production):
     with replaced_database("bank_b"):
         with rolled_back("bank_b"):

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.celery_outbox.site_scenarios import ON_EACH_BROKER, overlapping
 
-pytestmark = [ON_EACH_BROKER, pytest.mark.slow]
+pytestmark = [ON_EACH_BROKER, pytest.mark.cases(oldest="all", newest="all")]
 
 
 def prepare(site):

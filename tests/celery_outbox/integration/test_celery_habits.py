@@ -7,12 +7,12 @@ from kombu import Connection, Exchange, Queue
 
 from tests.support.celery_outbox.site import APP, celery_site
 
+pytestmark = pytest.mark.cases(oldest="all", newest="all")
+
 QUEUES = "celery,celery.routed,direct,topic.a,topic.b,everyone"
 KINDS = ("prefork", "threads", "gevent", "solo", "concord")
 SOAK = [f"{kind}-{broker}" for broker in ("redis", "rabbitmq") for kind in KINDS][1:]
 GET = "get(timeout=60)"
-
-pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(

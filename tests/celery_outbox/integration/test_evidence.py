@@ -26,7 +26,7 @@ from tests.support.celery_outbox.stopped_clocks import (
 )
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 MINUTE_US = 60 * SECOND_US
 ELSEWHERE = "e" * 32
@@ -423,6 +423,7 @@ def test_old_snapshot_does_not_slow_the_idle_sweeper(outbox, backup):
     assert entries_read(lambda: (PortableSql("default").value(poll), job.step("default"))) < 20
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("late_us", "after_s"), [(2 * SECOND_US, 0), (5 * MINUTE_US, 15), (2**50, 60)]
 )

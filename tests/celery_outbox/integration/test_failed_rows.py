@@ -17,7 +17,7 @@ from tests.support.celery_outbox.stopped_clocks import (
 )
 from tests.support.security.key_rotation import KEYS
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 
 def raise_error(name):

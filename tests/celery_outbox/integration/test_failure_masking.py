@@ -8,7 +8,7 @@ from coordination.celery_outbox import stored_failures
 from tests.support.celery_outbox.stopped_clocks import row
 from tests.support.databases import ALIASES
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 CASES = {
     "whole": ("Zq-plum", 0),

@@ -21,7 +21,7 @@ from tests.support.celery_outbox.stopped_clocks import (
 )
 from tests.support.transactions import broker
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 BATCH = 3
 RESENDS_MAX = 5
@@ -159,6 +159,7 @@ def test_search_for_lost_tasks_runs_every_two_seconds_and_sending_at_each_step(o
     assert named(is_suspect=True) == ["first", "second"]
 
 
+@pytest.mark.guarantee(name="celery-outbox")
 def test_run_is_repeated_five_times_and_only_with_its_payload(outbox, shop):
     start(outbox, "last chance", crashes=CRASHES_MAX - 1)
     start(outbox, "too often", crashes=CRASHES_MAX)
@@ -170,6 +171,7 @@ def test_run_is_repeated_five_times_and_only_with_its_payload(outbox, shop):
     assert named(state="lost") == ["no payload", "too often"]
 
 
+@pytest.mark.guarantee(name="celery-outbox")
 def test_message_is_resent_five_times_and_as_often_after_an_operator_has_sent_it(outbox, shop):
     outbox.send("unlucky")
     for _ in range(2):
@@ -335,6 +337,7 @@ def restart_from_snapshot(server):
 
 
 @pytest.mark.guarantee(name="celery-outbox")
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("is_watched", [False, True])
 @pytest.mark.parametrize("lose_data", [flush, restart_from_snapshot])
 def test_brokers_loss_is_resent_whatever_its_size_and_explains_no_later_purge(

@@ -21,7 +21,6 @@ def _small_limit(shop, settings):
     settings.COORDINATION = settings.COORDINATION | {"CELERY_MESSAGE_BYTES_MAX": BYTES_MAX}
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("block", [transaction.atomic, nullcontext])
 def test_large_message_is_refused_before_it_is_compressed_or_saved(shop, block, monkeypatch):
     monkeypatch.delattr(compression, "compress")
@@ -37,7 +36,6 @@ def test_large_message_is_refused_before_it_is_compressed_or_saved(shop, block, 
     assert CeleryMessage.objects.count() == 1
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("way", ["retry", "replace", "chain", "link", "chord"])
 def test_message_that_continues_a_task_is_sent_whatever_its_size(shop, way, caplog):
     @shop.task(name="shop.grow", bind=True)

@@ -10,7 +10,7 @@ from coordination.celery_outbox.operator.waiting_tasks import read_backlogs
 from coordination.celery_outbox.sweeper import due_times
 from tests.support.celery_outbox.stopped_clocks import SECOND_US, numbered, rows
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 MINUTE_US = 60 * SECOND_US
 ENDED = 300

@@ -47,7 +47,6 @@ from tests.support.waiting import DEADLINE_S
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases="__all__"),
     pytest.mark.usefixtures("as_in_production"),
-    pytest.mark.core,
 ]
 
 END_OWN_SESSION = "SELECT pg_terminate_backend(pg_backend_pid())"
@@ -82,6 +81,7 @@ def run(shop, task, value, task_id="id"):
 
 
 @pytest.mark.guarantee(name="celery-outbox")
+@pytest.mark.cases(quick="all")
 def test_duplicate_gets_the_first_result_and_writes_nothing(either):
     credit = credit_task(either, lambda _, value: {"sum": Decimal(value)})
 

@@ -22,7 +22,6 @@ from tests.support.transactions.ledger import execute
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases="__all__"),
     pytest.mark.usefixtures("as_in_production"),
-    pytest.mark.core,
 ]
 
 SLOW_COMMIT = """

@@ -21,7 +21,6 @@ from tests.support.celery_outbox.in_process import effects, write
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases="__all__"),
     pytest.mark.usefixtures("as_in_production"),
-    pytest.mark.core,
 ]
 
 

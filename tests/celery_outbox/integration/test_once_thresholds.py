@@ -20,7 +20,7 @@ from tests.support.celery_outbox.stopped_clocks import (
 )
 from tests.support.transactions.ledger import execute
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 CRASHES_MAX = 5
 OUTAGES_MAX = 5
@@ -46,6 +46,7 @@ def lose_connection():
     execute("default", "SELECT pg_terminate_backend(pg_backend_pid())")
 
 
+@pytest.mark.guarantee(name="celery-outbox")
 def test_task_is_not_started_again_after_five_crashes(outbox, shop):
     outbox.send("four", "five", task=credit_task(shop))
     rows("four").update(crashes=CRASHES_MAX - 1)

@@ -84,7 +84,6 @@ def test_it_changes_only_what_the_operator_has_confirmed(monkeypatch):
     assert states() == ["discarded", "held", "sent"]
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [

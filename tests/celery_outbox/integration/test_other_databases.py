@@ -11,7 +11,7 @@ from tests.support.connections.mariadb import DRIVER
 from tests.support.security.key_rotation import KEYS
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("vendor", ["sqlite", "mysql"])
 def test_tasks_are_sent_claimed_resent_and_pruned(vendor, own_redis, tmp_path, request):
     if vendor == "mysql":

@@ -27,7 +27,7 @@ SIGNALS = {
     "task_postrun",
 }
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 def differences(plain, outbox):
@@ -62,32 +62,36 @@ def assert_same_as_plain_celery(request, site):
     assert "handed_over" not in states or site is UNTRACED, "Each message should be followed."
 
 
-@pytest.mark.core
 @pytest.mark.guarantee(name="same-as-celery")
+@pytest.mark.cases(oldest="all")
 def test_short_workload_is_the_same_as_with_plain_celery(request):
     assert_same_as_plain_celery(request, QUICK)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("site", SITES, ids=lambda site: site.name)
 def test_site_is_the_same_as_with_plain_celery(request, site):
     assert_same_as_plain_celery(request, site)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("site", ROUTED_SITES, ids=lambda site: site.name)
 def test_routed_site_is_the_same_as_with_plain_celery(request, site):
     assert_same_as_plain_celery(request, site)
 
 
+@pytest.mark.cases(ci=1, newest="all")
 @pytest.mark.parametrize("site", QUEUE_KIND_SITES, ids=lambda site: site.variant)
 def test_kinds_of_queue_are_the_same_as_with_plain_celery_also_in_an_outage(request, site):
     assert_same_as_plain_celery(request, site)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("site", OTHER_BROKERS, ids=lambda site: site.variant)
 def test_other_broker_is_the_same_as_with_plain_celery(request, site):
     assert_same_as_plain_celery(request, site)
 
 
+@pytest.mark.cases(oldest="all")
 def test_untraced_messages_are_the_same_as_with_plain_celery(request):
     assert_same_as_plain_celery(request, UNTRACED)

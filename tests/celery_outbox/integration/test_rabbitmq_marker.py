@@ -14,7 +14,7 @@ from coordination.connections.celery import mailboxes as celery_mailboxes
 from coordination.connections.celery import markers as celery_markers
 from tests.support.waiting import pass_time, until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.cases(newest="all")]
 
 
 class WatchedBroker:
@@ -67,7 +67,7 @@ def broker(node, settings, monkeypatch):
     watched.app.close()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     "definition",
     [
@@ -90,7 +90,6 @@ def test_marker_that_a_policy_removes_is_no_loss(broker, definition):
         assert not any(broker.has_lost() for _ in range(30))
 
 
-@pytest.mark.slow
 def test_policy_hides_no_loss(broker):
     with broker.policy({"message-ttl": 3_600_000, "expires": 3_600_000, "max-length": 1}):
         assert not broker.has_lost()
@@ -129,7 +128,6 @@ def test_marker_of_release_0_9_gets_its_companions(broker, has_expired):
     assert broker.has_lost()
 
 
-@pytest.mark.slow
 def test_report_that_cannot_be_applied_uses_up_no_delivery_limit(node, monkeypatch):
     name = f"reports.{secrets.token_hex(4)}"
     received = []
@@ -165,7 +163,6 @@ def test_report_that_cannot_be_applied_uses_up_no_delivery_limit(node, monkeypat
     assert received == ["report"]
 
 
-@pytest.mark.slow
 def test_control_from_before_a_policy_does_not_outlive_a_new_marker(broker):
     broker.has_lost()
     with broker.policy({"message-ttl": 300}):

@@ -3,10 +3,14 @@
 import pytest
 
 from tests.support.celery_outbox.database_route import DatabaseRoute
+from tests.support.celery_outbox.site import celery_site
 from tests.support.celery_outbox.site_scenarios import overlapping
 from tests.support.waiting import pass_time
 
-pytestmark = [pytest.mark.parametrize("broker", ["rabbitmq"]), pytest.mark.slow]
+pytestmark = [
+    pytest.mark.parametrize("broker", ["rabbitmq"]),
+    pytest.mark.cases(oldest=1, newest="all"),
+]
 POLICY_EXPIRES_S = 12
 
 
@@ -22,7 +26,8 @@ def declared(queue, **arguments):
 def cut_off(site, route, queue, **options):
     """Start a worker, and cut it off once it has shown that it claims the queue's messages."""
     worker = site.worker(queue, DATABASES=route.databases, **options).ready()
-    site.wait(lambda: site.sql("SELECT 1 FROM concord_celery_worker WHERE queue = %s", queue))
+    first = queue.partition(",")[0]
+    site.wait(lambda: site.sql("SELECT 1 FROM concord_celery_worker WHERE queue = %s", first))
     route.cut()
     site.wait(lambda: "cannot record tasks" in worker.log())
     return worker
@@ -77,6 +82,71 @@ def test_worker_keeps_a_limited_queues_messages_in_order_beyond_its_prefetch(sit
             site.call(f"app.control.inspect({options}).stats()")[worker.hostname]["prefetch_count"]
             == 1
         )
+
+
+@pytest.mark.parametrize("kind", ["quorum", "auto_delete"])
+@overlapping
+def test_worker_keeps_the_messages_of_other_kinds_of_limited_queue(site, kind):
+    queue = f"kept.{kind}"
+    if kind == "quorum":
+        settings = declared(queue, **{"x-max-length": 20, "x-queue-type": "quorum"})
+    else:
+        settings = declared(queue, **{"x-max-length": 20}) | {"AUTO_DELETE": True}
+    with DatabaseRoute(site) as route:
+        worker = cut_off(site, route, queue, prefetch=1, **settings)
+        send(site.caller(**settings), queue, 8)
+        site.wait(lambda: worker.log().count("] received") >= 8)
+
+        route.heal()
+
+        assert site.settled(queue, "state, sends, starts") == {("succeeded", 1, 1): 8}
+        assert started(site, queue) == list(range(8))
+        assert worker.log().count("] received") == 8
+
+
+@overlapping
+def test_outage_leaves_each_queue_one_consumer_with_the_workers_prefetch_count(site):
+    settings = declared("mixed.kept", **{"x-max-length": 20})
+    with DatabaseRoute(site) as route:
+        worker = cut_off(site, route, "mixed.kept,mixed.paused", prefetch=1, **settings)
+        caller = site.caller(**settings)
+        send(caller, "mixed.paused", 1)
+        site.wait(lambda: "is paused" in worker.log())
+        send(caller, "mixed.kept", 4)
+        site.wait(lambda: worker.log().count("] received") == 5)
+
+        route.heal()
+
+        assert site.settled("mixed.kept") == {"succeeded": 4}
+        assert site.settled("mixed.paused") == {"succeeded": 1}
+        # A consumer's count is 0 if the broker limits the whole channel instead.
+        assert site.broker.prefetch_counts("mixed.kept") in ([0], [1])
+        assert site.broker.prefetch_counts("mixed.paused") in ([0], [1])
+
+
+def test_message_is_returned_only_once_to_a_queue_that_is_quorum_by_default(request, broker):
+    with celery_site(request, broker) as site, DatabaseRoute(site) as route:
+        if site.broker.version() < (4,):
+            pytest.skip("Celery's global prefetch count fails on a quorum queue before RabbitMQ 4")
+        site.broker.set_default_queue_type("quorum")
+        site.broker.set_policy("^counted$", {"delivery-limit": 1})
+        workers = [site.worker("counted", DATABASES=route.databases) for _ in range(2)]
+        for worker in workers:
+            worker.ready()
+        rows = "SELECT 1 FROM concord_celery_worker WHERE queue = 'counted'"
+        site.wait(lambda: len(site.sql(rows)) == 2)
+        route.cut()
+        site.wait(lambda: all("cannot record tasks" in worker.log() for worker in workers))
+
+        site.send("idle", "counted", "counted")
+
+        def count(text):
+            return sum(text in worker.log() for worker in workers)
+
+        site.wait(lambda: count("is paused") + count("tasks wait in this worker") == 2)
+        assert count("is paused") == 1
+        route.heal()
+        assert site.settled("counted", "state, sends, starts") == {("succeeded", 1, 1): 1}
 
 
 @overlapping

@@ -13,7 +13,7 @@ from coordination.celery_outbox.tables import CeleryWorker
 from coordination.celery_outbox.worker import broker_reports
 from tests.support.celery_outbox.stopped_clocks import LEASE_US
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 NAME = "celery@host:41:01234567"
 LIVE = WorkerSighting(worker=NAME, up_us=0, prefetch=4, is_receiving=True)

@@ -26,7 +26,7 @@ from tests.support.celery_outbox.stopped_clocks import (
     rows,
 )
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.cases(newest="all")]
 
 TWENTY_YEARS_S = 20 * 365 * 24 * 3600
 FULL = {"x-max-length": 0, "x-overflow": "reject-publish"}
@@ -63,7 +63,6 @@ def count_publishes(monkeypatch):
     return ids
 
 
-@pytest.mark.core
 @pytest.mark.usefixtures("as_in_production")
 @pytest.mark.parametrize("block", [transaction.atomic, nullcontext])
 def test_call_raises_what_rabbitmq_cannot_carry(rabbit, block):
@@ -93,7 +92,6 @@ def test_call_raises_only_what_redis_cannot_carry(outbox):
     assert named() == named(state="sent") == ["ordinary"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_served", [True, False], ids=["claimed", "another service"])
 def test_stored_rows_that_rabbitmq_cannot_take_are_held(rabbit, is_served):
     stored = {
@@ -118,7 +116,6 @@ def test_stored_rows_that_rabbitmq_cannot_take_are_held(rabbit, is_served):
     assert rabbit.length() == 1
 
 
-@pytest.mark.core
 def test_caller_holds_what_rabbitmq_refuses_and_goes_on(rabbit):
     other = rabbit.declare(".other", {"x-max-priority": 5})
     with transaction.atomic():
@@ -158,7 +155,6 @@ def partly_full_route(rabbit, route):
     return {}
 
 
-@pytest.mark.core(1)
 @pytest.mark.guarantee(name="celery-outbox")
 @pytest.mark.parametrize("sender", ["caller", "sweeper"])
 @pytest.mark.parametrize("route", ["two queues", "unknown binding", "dead letters", "header"])
@@ -210,7 +206,6 @@ def test_full_queue_costs_one_try_and_gets_its_messages_once_it_has_room(rabbit,
     assert rabbit.length(".full") == 3
 
 
-@pytest.mark.slow
 def test_full_quorum_queue_keeps_its_messages_waiting(rabbit):
     rabbit.declare("", FULL | {"x-max-length": 1, "x-queue-type": "quorum"})
     names = numbered(20)

@@ -7,7 +7,7 @@ from celery import Celery
 
 from tests.support.celery_outbox.site_scenarios import ON_EACH_BROKER, overlapping
 
-pytestmark = [ON_EACH_BROKER, pytest.mark.core]
+pytestmark = ON_EACH_BROKER
 
 OPERATE = """
 from coordination.celery_outbox import row_changes
@@ -140,6 +140,7 @@ def test_discard_of_a_task_that_no_worker_has_reaches_celerys_events(site):
 
 
 @pytest.mark.guarantee(name="celery-repairs")
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("has_copy", [True, False])
 @overlapping
 def test_discard_ends_a_task_and_fails_its_chord(site, has_copy):

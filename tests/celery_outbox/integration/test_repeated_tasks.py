@@ -36,7 +36,7 @@ from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
 from tests.support.security.key_rotation import KEYS
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 SECRET = "plum" + secrets.token_hex(6)
 ADMIN = "/admin/coordination/celerymessage/"
@@ -107,7 +107,6 @@ def test_repeated_task_keeps_its_arguments_but_no_secret(worker, outbox, ship, r
     assert rows().filter(listing.is_repeated()).count() == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("state", ["failed", "lost", "held"])
 def test_task_that_an_operator_sent_again_is_listed_as_resent(worker, outbox, ship, state):
     send(worker, ship.s(4711))
@@ -194,6 +193,7 @@ def test_encrypted_task_stays_whole_and_its_secret_needs_the_permission(
     assert scanned != type(scanned)()
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("password", [None, SECRET], ids=["none", "secret"])
 def test_arguments_go_with_the_retention_and_the_row_still_stops_a_copy(
     worker, outbox, ship, password
@@ -222,6 +222,7 @@ def test_without_a_retention_a_repeated_task_is_only_listed(worker, outbox, ship
     assert rows().filter(listing.is_repeated(), payload=None, failure=None).count() == 1
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("password", [None, SECRET], ids=["none", "secret"])
 def test_lists_and_command_find_a_repeated_task_behind_newer_ones(
     worker, outbox, ship, monkeypatch, capsys, password
@@ -252,7 +253,6 @@ def test_lists_and_command_find_a_repeated_task_behind_newer_ones(
     assert line.split()[2:] == ["succeeded", "shop.ship", "task", "1", "2", "4711,", '"[redacted]"']
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_statistics", [False, True])
 def test_filter_reads_no_ordinary_rows(shop, has_statistics, monkeypatch):
     monkeypatch.setattr(windows, "WINDOW_ROWS", 20)
@@ -290,7 +290,6 @@ def track():
     return list(Incident.objects.filter(cause=Cause.DATA_LOST).order_by("id"))
 
 
-@pytest.mark.slow
 def test_brokers_loss_is_a_past_incident_that_links_to_its_tasks(outbox, shop, clocks):
     surroundings.watch()
     assert track() == []
@@ -311,7 +310,6 @@ def test_brokers_loss_is_a_past_incident_that_links_to_its_tasks(outbox, shop, c
     assert [(item.row.task_id, item.row.arguments) for item in linked] == [("lost", '"lost"')]
 
 
-@pytest.mark.slow
 def test_losses_within_a_minute_are_one_incident(outbox, clocks):
     for _ in range(2):
         outbox.lose("lost")

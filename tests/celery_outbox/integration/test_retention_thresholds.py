@@ -26,7 +26,7 @@ from tests.support.celery_outbox.stopped_clocks import (
     rows,
 )
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 BATCH = 3
 COUNTS = (BATCH - 1, BATCH, BATCH + 1, 2 * BATCH + 1)

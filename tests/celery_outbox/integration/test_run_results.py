@@ -13,7 +13,7 @@ from coordination.exceptions import LockTimeout
 from tests.support.celery_outbox.stopped_clocks import rows
 from tests.support.celery_rows import states, store_messages
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 
 class NoProblems(Exception):

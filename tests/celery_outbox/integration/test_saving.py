@@ -15,7 +15,7 @@ from tests.support.celery_outbox.in_process import states, sweep, write
 from tests.support.contexts.rollbacks import SAVEPOINTS, PlannedRollback
 from tests.support.transactions.ledger import execute
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 
 @contextmanager

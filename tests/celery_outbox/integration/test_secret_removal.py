@@ -20,7 +20,7 @@ from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
 from tests.support.security.key_rotation import KEYS
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 SECRET = "plum" + secrets.token_hex(6)
 MASKED_LINE = '"ann", "[redacted]"'

@@ -29,7 +29,7 @@ from tests.support.transactions import broker
 from tests.support.transactions.ledger import execute, move
 from tests.support.waiting import DEADLINE_S, until
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 CALLS = {
     "delay": lambda echo, value: echo.delay(value),
@@ -53,6 +53,7 @@ def configure(settings, **changes):
     settings.COORDINATION = settings.COORDINATION | changes
 
 
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("call", CALLS)
 @pytest.mark.guarantee(name="celery-outbox")
 def test_task_is_sent_only_by_a_commit(shop, call):
@@ -237,7 +238,6 @@ def test_argument_that_cannot_be_encoded_fails_the_call_and_not_the_transaction(
     shop.wait_for("next")
 
 
-@pytest.mark.slow
 def test_thousand_tasks_of_one_transaction_keep_their_order(shop):
     with transaction.atomic():
         for number in range(1000):

@@ -119,7 +119,6 @@ def test_transaction_needs_no_second_connection_of_a_pooler(shop, pool):
     assert shop.run() == "pooled"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("pool", [1], indirect=True)
 def test_full_pooler_fails_no_caller_and_loses_no_task(shop, pool):
     with psycopg.connect(**connection.get_connection_params()) as rival:

@@ -23,7 +23,7 @@ from tests.support.celery_outbox.stopped_clocks import (
 )
 from tests.support.contexts.rollbacks import PlannedRollback
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 BATCH = 3
 COUNTS = (BATCH - 1, BATCH, BATCH + 1, 2 * BATCH, 2 * BATCH + 1)
@@ -52,6 +52,7 @@ def slow_broker(monkeypatch, clocks, publish_s):
 
 
 @pytest.mark.guarantee(name="celery-outbox")
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("age_s", [OLD_S - INSTANT_S, OLD_S, 10 - INSTANT_S, 10, 3600])
 def test_transaction_of_any_age_sends_only_what_it_commits(outbox, shop, clocks, age_s):
     def grow_old():

@@ -13,8 +13,6 @@ from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.waiting import DEADLINE_S, pass_time
 
 
-@pytest.mark.core
-@pytest.mark.slow
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_forked_child_inherits_no_lock_on_the_database(sqlite_queues):
     is_writing = threading.Event()

@@ -150,7 +150,7 @@ def actions():
     }
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("statistics", ["empty", "few", "other", "current"])
 @pytest.mark.parametrize("state", ["succeeded", "sent"])
 @pytest.mark.parametrize("rows", [20_000, pytest.param(1_000_000, marks=pytest.mark.soak)])

@@ -75,7 +75,7 @@ def on_rabbitmq(shop, rabbitmq_url, settings, monkeypatch):
         del group[key]
 
 
-@pytest.fixture(params=["shop", pytest.param("on_rabbitmq", marks=pytest.mark.slow)])
+@pytest.fixture(params=["shop", "on_rabbitmq"])
 def each_broker(request):
     request.getfixturevalue(request.param)
 
@@ -106,7 +106,6 @@ def receive_and_delete(local, name):
     return message.body, message.content_type, message.content_encoding, headers, properties, route
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("case", CASES)
 def test_message_equals_celerys(each_broker, case, leave_to_sweeper):
     name = secrets.token_hex(6)
@@ -128,7 +127,6 @@ def test_message_equals_celerys(each_broker, case, leave_to_sweeper):
         until(lambda: states() == ["handed_over" if case == "protocol 1" else "sent"])
 
 
-@pytest.mark.slow
 def test_reply_queue_of_rpc_exists_before_the_caller_waits(on_rabbitmq, leave_to_sweeper):
     local = LocalApp(result_backend="rpc://")
     with local.app:
@@ -141,7 +139,6 @@ def test_reply_queue_of_rpc_exists_before_the_caller_waits(on_rabbitmq, leave_to
         local.app.backend.result_consumer.stop()
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("entity", [direct("a"), topic("a"), Broadcast("a"), Exchange("a")])
 def test_declaration_survives_storage(entity):
     def attributes(declared):

@@ -21,7 +21,7 @@ from coordination.connections.celery.refusals import MessageRefused, PartlyRefus
 from tests.support.celery_rows import store_messages
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 OWN = {"owner": "own", "worker": "own", "copy_id": "own"}
 OPEN = "saved sent running lost held"

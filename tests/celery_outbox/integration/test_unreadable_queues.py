@@ -16,7 +16,7 @@ from coordination.exceptions import CoordinationError, StoreUnavailable
 from tests.support.celery_outbox.stopped_clocks import named
 from tests.support.deadlines import GENEROUS_S
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.slow]
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.cases(newest="all")]
 
 
 @pytest.fixture
@@ -59,6 +59,7 @@ def test_nack_of_a_queue_that_is_down_holds_no_task(rabbit, stop_queue):
     assert named(state="saved") == ["first", "second"]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("suffix", ["", ".control"])
 def test_marker_that_is_down_is_neither_lost_nor_forbidden(rabbit, stop_queue, suffix):
     broker_records.check_for_loss(rabbit.shop.app)
@@ -81,6 +82,7 @@ def test_mailbox_that_is_down_neither_swallows_nor_hides_a_report(rabbit, stop_q
             broker.write(command)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("permissions", [("^own$", ".*", ".*"), (".*", "^$", "^$")])
 def test_forbidden_queues_of_concord_stall_nothing(node, permissions):
     user = f"limited{secrets.token_hex(4)}"

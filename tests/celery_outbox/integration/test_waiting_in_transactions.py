@@ -14,7 +14,7 @@ from coordination.celery_outbox.sending import transactions
 from tests.support.celery_outbox.in_process import states
 from tests.support.contexts.rollbacks import PlannedRollback
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 
 def state_by_id(task, task_id):

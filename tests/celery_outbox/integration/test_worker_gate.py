@@ -22,7 +22,7 @@ from tests.support.celery_outbox.stopped_clocks import (
 )
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 
 def outcome(name):

@@ -25,7 +25,7 @@ from tests.support.connections.database_outage import database_outage
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 HOLD_US = 300 * SECOND_US
 

@@ -6,7 +6,7 @@ from tests.support.celery_outbox.database_route import DatabaseRoute
 from tests.support.celery_outbox.site_scenarios import ON_EACH_BROKER, overlapping
 from tests.support.waiting import pass_time
 
-pytestmark = [ON_EACH_BROKER, pytest.mark.core]
+pytestmark = [ON_EACH_BROKER, pytest.mark.cases(oldest="all")]
 ON_EACH_POOL = pytest.mark.parametrize(
     "pool",
     ["prefork", *(pytest.param(p, marks=pytest.mark.soak) for p in ("solo", "threads", "gevent"))],

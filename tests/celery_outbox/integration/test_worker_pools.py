@@ -14,7 +14,7 @@ from tests.support.interruptions.network import Network
 from tests.support.interruptions.protocols import Protocol
 from tests.support.process_trees import for_each_existing
 
-pytestmark = [ON_EACH_BROKER, pytest.mark.slow]
+pytestmark = [ON_EACH_BROKER, pytest.mark.cases(oldest="all", newest="all")]
 
 
 def prepare(site):

@@ -32,7 +32,7 @@ from tests.support.celery_outbox.stopped_clocks import (
 )
 from tests.support.waiting import DEADLINE_S
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 HOLD_US = 300 * SECOND_US
 BATCH = 3

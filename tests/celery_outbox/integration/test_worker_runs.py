@@ -27,7 +27,7 @@ from tests.support.celery_outbox.stopped_clocks import (
 from tests.support.connections.database_outage import database_outage
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 
 def finish(worker, name):

@@ -15,6 +15,8 @@ from coordination.connections.celery.bindings import Binding
 from coordination.connections.celery.messages import RecordingProducer
 from coordination.runtime import clock
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 RABBITMQ, REDIS = "amqp://unused.invalid", "redis://unused.invalid"
 TOPIC = Exchange("topics", "topic")
 QUORUM = {"x-queue-type": "quorum"}

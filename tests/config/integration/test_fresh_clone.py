@@ -13,8 +13,6 @@ from config.servers.ports import free_port, listens
 from tests.support.make_up import ROOT, Up, unconfigured_environment
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 MANAGE = (sys.executable, "manage.py")
 
 
@@ -49,7 +47,7 @@ def manage(clone, *arguments, **variables):
     )
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("arguments", "status", "advice"),
     [
@@ -74,6 +72,7 @@ def test_makemigrations_needs_no_server(clone):
     assert manage(clone, "makemigrations", "--check").stdout == "No changes detected\n"
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("secret_key", "missing"), [("", "SECRET_KEY"), ("key", "OperationalError")]
 )

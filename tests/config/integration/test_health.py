@@ -91,7 +91,6 @@ async def test_readyz_accepts_a_full_redis_but_not_a_denial(own_redis, settings,
     assert (await ready())[0] == status
 
 
-@pytest.mark.slow
 async def test_readyz_is_200_while_one_of_several_hosts_is_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

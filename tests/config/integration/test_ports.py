@@ -3,10 +3,7 @@
 import subprocess
 import sys
 
-import pytest
 from django.conf import settings
-
-pytestmark = pytest.mark.slow
 
 COUNT = 600  # Without reservations, two such samples would share about 20 ports.
 PROGRAM = f"""

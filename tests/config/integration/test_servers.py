@@ -19,8 +19,6 @@ from kazoo.client import KazooClient
 from config.servers import ServerError, Servers
 from config.servers.server_types import VARIABLES
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).resolve().parents[3]
 STARTER = """
 import json, sys

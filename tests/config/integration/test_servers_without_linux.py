@@ -3,13 +3,9 @@
 import os
 import sys
 
-import pytest
-
 from tests.support.app.like_macos import LIKE_MACOS
 from tests.support.process_trees import assert_all_exit
 from tests.support.supervisor.projects import in_background
-
-pytestmark = pytest.mark.slow
 
 #: Like `config.up`, with a program that does not stop its child.
 UP = """

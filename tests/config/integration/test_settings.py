@@ -10,8 +10,6 @@ import pytest
 from tests.support.connections.deployed_project import connect
 from tests.support.connections.own_redis import OwnRedis
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).resolve().parents[3]
 PRODUCTION = {
     "SECRET_KEY": "0Zq8-a-long-random-key-drawn-for-this-test-alone-7fTz6Wb1xXn3",
@@ -54,6 +52,7 @@ def test_production_passes_the_deployment_check() -> None:
     assert "no issues" in done.stdout
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("variable", ["SIGNING_KEYS", "ENCRYPTION_KEYS"])
 def test_missing_keys_are_an_error_only_if_required(variable) -> None:
     keyless = PRODUCTION | {variable: ""}
@@ -105,6 +104,7 @@ def test_the_static_files_of_production_collect(tmp_path: Path) -> None:
     assert (tmp_path / "staticfiles.json").exists()
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("broker", ["redis", "rabbitmq"])
 def test_the_broker_is_chosen_by_name(broker: str) -> None:
     program = "from django.conf import settings; print(settings.CELERY_BROKER_URL.split(':')[0])"
@@ -130,7 +130,6 @@ def test_a_database_url_names_several_servers_and_options() -> None:
     assert done.stdout.strip() == "one,two 5432,5433 read-write 2"
 
 
-@pytest.mark.core
 def test_no_migration_is_missing() -> None:
     done = manage("makemigrations", "--check", "--dry-run", DEMO="1", **PRODUCTION)
     assert done.returncode == 0, done.stdout

@@ -14,9 +14,6 @@ from tests.support.make_up import ROOT, Up
 from tests.support.process_trees import arguments_of, for_each_existing
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
-
 PARTS = {
     "config.asgi:application",
     "--queues=bank.prepare",

@@ -26,14 +26,14 @@ def test_servers_of_the_matrix_go_first(tmp_path: Path, monkeypatch: pytest.Monk
     programs = tmp_path / "conda" / "bin"
     programs.mkdir(parents=True)
     for name in ("postgres", "initdb", "redis-server"):
-        (programs / name).write_text("#!/bin/sh\necho v=99.1\n")
+        (programs / name).write_text("#!/bin/sh\necho Valkey server v=99.1\n")
         (programs / name).chmod(0o755)
     (tmp_path / "servers").symlink_to(programs.parent)
     monkeypatch.setattr("sys.prefix", str(tmp_path))
     monkeypatch.delenv("SERVER_BINARIES", raising=False)
 
     assert binaries.postgresql() == programs
-    assert binaries.describe(binaries.redis()) == f"99.1 ({programs}/redis-server)"
+    assert binaries.describe(binaries.redis()) == f"Valkey 99.1 ({programs}/redis-server)"
 
 
 def test_missing_server_on_macos_names_homebrew(monkeypatch: pytest.MonkeyPatch) -> None:

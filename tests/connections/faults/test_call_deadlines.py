@@ -63,7 +63,7 @@ def configured(**settings):
             connection.close_pool()
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.alone
 @every_way
 def test_a_statement_ends_at_the_deadline(run):
@@ -72,7 +72,7 @@ def test_a_statement_ends_at_the_deadline(run):
 
 
 @pytest.mark.guarantee(name="deadlines-and-cancellation")
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @every_way
 def test_the_calls_deadline_overrides_a_statements_longer_one(run):
     slow = "SELECT pg_sleep(8)"  # succeeds within the statement's own ten seconds
@@ -88,7 +88,6 @@ def test_the_calls_deadline_overrides_a_statements_longer_one(run):
 
 
 @pytest.mark.guarantee(name="deadlines-and-cancellation")
-@pytest.mark.core
 def test_the_calls_deadline_overrides_a_redis_commands_longer_one():
     def pop(key):
         return registry.redis_store("redis").call("BLPOP", key, 8, deadline_ms=10_000)
@@ -97,7 +96,6 @@ def test_the_calls_deadline_overrides_a_redis_commands_longer_one():
         by(SHORT_S, pop, "test:empty")
 
 
-@pytest.mark.core
 def test_the_calls_deadline_applies_to_zookeeper(zookeeper_store):
     def read(name):
         return counter(name, using=zookeeper_store).get()
@@ -106,7 +104,7 @@ def test_the_calls_deadline_applies_to_zookeeper(zookeeper_store):
         by(0, read, "test:unwritten")
 
 
-@pytest.mark.sample(3)
+@pytest.mark.cases(ci=3)
 @pytest.mark.alone
 @every_way
 @pytest.mark.parametrize("options", [{}, {"pool": True}], ids=["direct", "pooled"])
@@ -120,7 +118,7 @@ def test_connecting_ends_at_the_deadline(run, options):
 
 
 @pytest.mark.guarantee(name="idempotency")
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @every_way
 def test_nothing_is_sent_after_the_deadline(run):
     with pytest.raises(CoordinationError) as refused:
@@ -128,7 +126,7 @@ def test_nothing_is_sent_after_the_deadline(run):
     assert refused.value.applied is False
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.alone
 @every_way
 def test_a_stalled_caller_gets_the_reply_that_has_arrived(run):

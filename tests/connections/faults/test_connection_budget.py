@@ -98,7 +98,6 @@ def refused_connections():
     return altered_database("ALLOW_CONNECTIONS", "false", "true")
 
 
-@pytest.mark.core
 def test_primitives_share_one_connection(monkeypatch):
     never_grow_for(monkeypatch, "STUCK_S", "WAIT_S")
     with lock("budget", using="database"):
@@ -125,7 +124,6 @@ def test_waiters_for_locks_and_messages_share_one_listener():
     assert reserved.result()[0].body == "body"
 
 
-@pytest.mark.slow
 def test_consumer_leaves_its_listener_to_a_nearly_full_server_but_a_lock_waiter_does_not(
     monkeypatch,
 ):
@@ -148,7 +146,6 @@ def test_consumer_leaves_its_listener_to_a_nearly_full_server_but_a_lock_waiter_
         grant.result().release()
 
 
-@pytest.mark.slow
 def test_stall_does_not_take_the_last_connections_but_a_blocked_call_does(monkeypatch):
     first = session_id()
     monkeypatch.setattr(process_pool.ProcessPool, "is_server_nearly_full", True)
@@ -188,7 +185,6 @@ def test_connections_that_bypassed_blocked_calls_close_at_once(monkeypatch):
     assert pool_of("default").size == 1
 
 
-@pytest.mark.slow
 def test_pool_shrinks_and_closes_without_a_further_call(monkeypatch):
     monkeypatch.setattr(bounded_pool, "SHRINK_EVERY_S", 0.5)
     with blocked_calls([new_primitive()] * 3, running=3):
@@ -205,7 +201,6 @@ def test_blocked_calls_of_one_primitive_do_not_starve_another(monkeypatch):
         assert counter("budget", using="database").add(1) == 1
 
 
-@pytest.mark.core
 def test_full_pool_still_renews_leases(monkeypatch):
     monkeypatch.setattr(bounded_pool, "WAIT_S", 0)
     messages = queue("budget", using="database")
@@ -226,7 +221,6 @@ def test_full_pool_still_renews_leases(monkeypatch):
         assert sessions() <= process_pool.OPEN_MAX
 
 
-@pytest.mark.core
 def test_calls_go_on_when_the_server_refuses_connections(monkeypatch):
     monkeypatch.setattr(bounded_pool, "WAIT_S", 0)
     first = session_id()

@@ -40,7 +40,6 @@ def contents(own: OwnRedis) -> dict[bytes, bytes]:
         return {key: client.dump(key) for key in client.scan_iter()}
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("failure", ["redis.call('INCR', KEYS[2])", "error('overflow')"])
 def test_script_that_fails_after_a_write_has_an_unknown_outcome_and_is_not_resent(
     own_redis: OwnRedis, failure: str

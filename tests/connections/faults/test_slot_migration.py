@@ -9,7 +9,8 @@ import pytest
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 
-pytestmark = pytest.mark.core
+pytestmark = pytest.mark.cases(oldest="all", newest="all", valkey=1)
+
 
 SETTLE = files("coordination").joinpath("queues/stores/rabbitmq/lua/settle.lua").read_text()
 REWRITE = "redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[1], 'new') return #KEYS"

@@ -28,7 +28,6 @@ def session_ids(*aliases, urgent=False):
         return [database.value(alias, "SELECT pg_backend_pid()") for alias in aliases]
 
 
-@pytest.mark.core
 def test_visit_ends_when_the_next_begins_and_only_a_kept_session_stays_open():
     with visits.following(PLAN):
         (ids,) = at_once(lambda: session_ids("bank_a", "bank_b", "bank_a", "bank_b"))
@@ -48,7 +47,6 @@ def test_visit_lasts_as_long_as_its_transaction():
     assert ids[0] == ids[2]
 
 
-@pytest.mark.slow
 def test_only_urgent_work_takes_the_slot_of_a_kept_session(unconfigured):
     def visit():
         session_ids("bank_a")
@@ -68,7 +66,6 @@ def test_only_urgent_work_takes_the_slot_of_a_kept_session(unconfigured):
         at_once(visit)
 
 
-@pytest.mark.slow
 def test_local_worker_finishes_branches_without_a_new_connection(monkeypatch):
     monkeypatch.setattr(application, "has_broker", lambda: False)
     gid = recovery.begun(deadline_ms=1)

@@ -65,7 +65,6 @@ def test_only_concords_connections_are_named():
     assert in_thread("request") == in_thread("concord-consumer-1") == ""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("pool", [1], indirect=True)
 def test_site_does_not_inherit_the_name_through_pgbouncer(pool):  # noqa: F811
     assert own_names()["pool and listener"] == "concord"

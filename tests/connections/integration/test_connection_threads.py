@@ -12,6 +12,8 @@ from coordination.transactions.messaging.outcome_mailbox import Decision, Mailbo
 from tests.support.databases import ALIASES
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 GID = "bank-00000000-0000000000000000"
 
 
@@ -26,7 +28,6 @@ def test_mailbox_still_receives_decisions(fail_once):
         assert expectation.wait(until=clock.monotonic() + 20, poll=lambda: None) == decision
 
 
-@pytest.mark.slow
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_rabbitmq_still_publishes(fail_once, rabbitmq_queues, name):
     source = queue(name, using=rabbitmq_queues)

@@ -27,7 +27,7 @@ from tests.support.runtime.interrupting import is_interrupted
 from tests.support.threads import at_once
 from tests.support.transactions import ledger
 
-pytestmark = WITH_LEDGERS
+pytestmark = [*WITH_LEDGERS, pytest.mark.cases(oldest="all", newest="all")]
 
 DEADLINE_MS = 300
 """A time margin that allows for a busy machine, but is less than the slow statement's 3 s."""
@@ -52,7 +52,7 @@ def stopped_processes(*pids: int) -> Iterator[None]:
             os.kill(pid, signal.SIGCONT)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.alone
 @pytest.mark.parametrize("statements", [1, 5])
 def test_frozen_server_times_out_at_the_deadline(statements: int) -> None:
@@ -333,7 +333,6 @@ def test_without_use_tz_times_are_those_that_were_written(settings: Settings) ->
     assert epoch_ms(from_django) == epoch_ms(ours)
 
 
-@pytest.mark.slow
 def test_one_timeout_drops_all_idle_connections(monkeypatch) -> None:
     monkeypatch.setattr(bounded_pool, "SHRINK_EVERY_S", 600)
     monkeypatch.setattr(bounded_pool, "BACKLOG_S", 600)

@@ -33,7 +33,7 @@ from coordination.health.doctor.database import probe
 from tests.support.databases import ALIASES
 from tests.support.scratch_databases import scratch_database
 
-pytestmark = [pytest.mark.core, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 USING = "classified"
 WRITE = "CREATE TEMPORARY TABLE written () ON COMMIT DROP"
@@ -186,7 +186,6 @@ def test_sqlite_error(script, kind):
     assert classify(caught.value) is kind
 
 
-@pytest.mark.slow
 def test_mysql_errors(mariadb):
     def kind_of(sql):
         with pytest.raises(pymysql.Error) as caught:

@@ -110,8 +110,7 @@ def run(names, protocol, row):
     return tx.result(until="applied")
 
 
-@pytest.mark.sample(6)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("names", "protocol"),
     [

@@ -40,7 +40,7 @@ from tests.support.transactions import broker, ledger
 from tests.support.waiting import until
 from tests.support.workers.beats import beating
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 OURS = "ours"
 NEEDS = frozenset({"xa"})

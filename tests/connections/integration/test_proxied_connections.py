@@ -17,7 +17,10 @@ from tests.support.databases import ALIASES
 from tests.support.deadlines import SHORT_S
 from tests.support.transactions.ledger import execute
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest="all"),
+]
 
 USING = "bank_a"
 POOL = {"pool": {"min_size": 1, "max_size": 1}}
@@ -92,7 +95,6 @@ def test_pooled_session_keeps_its_prepared_statements_behind_a_new_proxy():
             connection.close()
 
 
-@pytest.mark.slow
 def test_silent_host_leaves_time_for_the_next():
     settings = connections[USING].settings_dict
     with socket.create_server(("127.0.0.1", 0)) as silent:

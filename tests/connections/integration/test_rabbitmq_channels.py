@@ -11,6 +11,8 @@ from tests.support.connections.rabbitmq_node import Node
 from tests.support.queues.consumption import one
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(oldest="all", newest="all")
+
 CHANNEL_MAX = 5
 
 
@@ -22,14 +24,12 @@ def few_channels(node: Node) -> Iterator[None]:
     node.control("eval", "application:set_env(rabbit, channel_max, 2047).")
 
 
-@pytest.mark.slow
 def test_more_queues_are_counted_than_there_are_channels(few_channels: None, q: Queue) -> None:
     several = [queue(f"{q.name}:{number}", using="rabbitmq") for number in range(CHANNEL_MAX + 1)]
     several[0].publish("x")
     assert [each.stats().ready for each in several] == [1, *[0] * CHANNEL_MAX]
 
 
-@pytest.mark.slow
 def test_running_out_of_channels_raises_and_loses_no_message(few_channels: None, q: Queue) -> None:
     several = [queue(f"{q.name}:{number}", using="rabbitmq") for number in range(CHANNEL_MAX)]
     q.publish("x")
@@ -41,7 +41,6 @@ def test_running_out_of_channels_raises_and_loses_no_message(few_channels: None,
     assert q.reserve(wait=0.1) == []
 
 
-@pytest.mark.slow
 def test_idle_queue_releases_its_channel(
     few_channels: None, q: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:

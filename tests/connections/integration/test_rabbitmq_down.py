@@ -28,7 +28,7 @@ from tests.support.databases import ALIASES
 from tests.support.queues.consumption import one
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.cases(newest="all")
 
 
 @pytest.fixture

@@ -15,6 +15,8 @@ from coordination.health.checks import check_server_settings
 from coordination.health.doctor import zookeeper_rabbitmq
 from tests.support.connections.certificates import write_certificate
 
+pytestmark = pytest.mark.cases(newest="all")
+
 TRUST = "cacertfile={certificate}"
 NAME = "server_name_indication=broker.test"
 CLIENT = "certfile={certificate}&keyfile={key}"

@@ -18,6 +18,8 @@ from coordination.locks.client import heartbeat
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(newest="all", valkey=1)
+
 CONCORD_KEYS = ("~concord:*", "resetchannels", "&concord:*")
 NO_ADMIN = ("+@all", "-@admin", "-@dangerous")
 
@@ -148,7 +150,6 @@ def test_writes_succeed_without_channels(signed_in: Callable[..., str]) -> None:
     cache.tiers.close()
 
 
-@pytest.mark.slow
 def test_waiters_make_progress_without_channels(
     signed_in: Callable[..., str], settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:

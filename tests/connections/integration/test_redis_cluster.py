@@ -33,6 +33,8 @@ from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.redis_cluster import RedisCluster
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(newest="all", valkey=1)
+
 KEYS = [f"key-{number}" for number in range(30)]
 
 
@@ -138,7 +140,6 @@ def test_keys_are_found_during_a_slot_migration(
         assert waiting.result() == [b"old", b"new"]
 
 
-@pytest.mark.slow
 def test_op_id_is_not_applied_again_during_a_slot_migration(redis_cluster: RedisCluster) -> None:
     store = RedisStore("redis", redis_cluster.url)
     rules, prefix = CounterRules("moving"), counter_shard_prefix(counter_shard_of("moving"))

@@ -28,6 +28,8 @@ from tests.support.connections.own_redis import CuttingProxy, OwnRedis
 from tests.support.deadlines import GENEROUS_S, times_out
 from tests.support.runtime.forked_child import fork, succeeded
 
+pytestmark = pytest.mark.cases(oldest="all", newest="all", valkey=1)
+
 
 @pytest.fixture
 def store(own_redis: OwnRedis) -> Iterator[RedisStore]:
@@ -209,7 +211,6 @@ def test_a_reply_that_trickles_in_keeps_the_deadline() -> None:
         thread.join(timeout=20)
 
 
-@pytest.mark.slow
 def test_a_blocking_command_may_wait_longer_than_the_deadline(store: RedisStore) -> None:
     reply = store.blocking("BLPOP", "empty", 1.6, block_ms=1_600, deadline_ms=1_500)
 

@@ -35,7 +35,10 @@ from tests.support.queues.outbox import make_due, rows
 from tests.support.transactions.effects import Added, Published, finish, prepared
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(valkey=1),
+]
 
 FIX = r'appendonly yes.*"DURABILITY": "memory"'
 
@@ -250,7 +253,6 @@ def test_replica_is_enough_and_may_restart(use, own_redis, replica, location):
     publish()
 
 
-@pytest.mark.slow
 def test_every_primary_that_responds_is_checked(use, tmp_path):
     with RedisCluster(tmp_path) as cluster:
         use(cluster.url)
@@ -265,7 +267,6 @@ def test_every_primary_that_responds_is_checked(use, tmp_path):
         registry.redis_durability("redis").verify()
 
 
-@pytest.mark.slow
 def test_rabbitmq_needs_a_durable_redis_only_for_holds(use, own_redis, rabbitmq_url):
     entry = {"LOCATION": rabbitmq_url, "OPTIONS": {"DEADLINE": GENEROUS_S}}
     use(own_redis.url, stores={"mq": entry})
@@ -337,7 +338,6 @@ def test_w125_redis_for_locks_alone_can_evict_a_held_one(use, own_redis):
     assert ids(DURABILITY="memory") == []
 
 
-@pytest.mark.slow
 def test_stock_redis_stops_migrate_but_not_a_projects_tests(own_redis, tmp_path):
     project = {
         "SECRET_KEY": "test",

@@ -2,13 +2,10 @@
 
 import select
 
-import pytest
-
 from coordination.connections.redis.store import RedisStore
 from tests.support.connections.own_redis import OwnRedis
 
 
-@pytest.mark.slow
 def test_pending_reply_over_tls_is_read_completely(tls_url: str) -> None:
     store = RedisStore("tls", tls_url)
     store.call("SET", "n", "x" * 200_000)

@@ -19,6 +19,8 @@ from tests.support.connections import site_classes
 from tests.support.deadlines import GENEROUS_S, times_out
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 SITE = site_classes.__name__
 SECRET = "hunter2"
 
@@ -71,7 +73,6 @@ def admin(own_redis):
         yield client
 
 
-@pytest.mark.core
 def test_each_primitive_connects_through_the_sites_classes(configure, own_redis, admin, calls):
     require_login(admin, SECRET)
     configure(
@@ -93,7 +94,6 @@ def test_each_primitive_connects_through_the_sites_classes(configure, own_redis,
     assert "release" in calls
 
 
-@pytest.mark.core
 def test_each_primitive_outlasts_a_change_of_the_password(configure, own_redis, admin, monkeypatch):
     require_login(admin, "first")
     provider = {"credential_provider": site_classes.Passwords()}
@@ -107,7 +107,6 @@ def test_each_primitive_outlasts_a_change_of_the_password(configure, own_redis, 
         held.renew()
 
 
-@pytest.mark.slow
 def test_sites_classes_work_with_tls(configure, tls_url, calls):
     pool = {"connection_class": site_classes.TLSConnection}
     configure(tls_url, CONNECTION_FACTORY=f"{SITE}.Factory", CONNECTION_POOL_KWARGS=pool)
@@ -117,7 +116,6 @@ def test_sites_classes_work_with_tls(configure, tls_url, calls):
     assert {"factory", "connect"} <= set(calls)
 
 
-@pytest.mark.slow
 def test_sites_factory_follows_a_failover(configure, location, own_redis, replica, calls):
     sentinels = [each.split(":") for each in location.split("/")[2].split(",")]
     sentinels = [(host, int(port)) for host, port in sentinels]
@@ -131,7 +129,6 @@ def test_sites_factory_follows_a_failover(configure, location, own_redis, replic
     assert (int(port), "factory" in calls) == (replica.port, True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("factory", ["Factory", "ClusterFactory"])
 def test_sites_factory_reaches_every_server_of_a_cluster(configure, redis_cluster, factory, calls):
     configure(redis_cluster.url, database=0, CONNECTION_FACTORY=f"{SITE}.{factory}")

@@ -15,6 +15,8 @@ from tests.support.connections.losing_proxy import LosingProxy
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.deadlines import GENEROUS_S, short_deadline
 
+pytestmark = pytest.mark.cases(valkey=1)
+
 
 @pytest.fixture
 def other_redis(tmp_path: Path) -> Iterator[OwnRedis]:
@@ -64,7 +66,6 @@ def test_replica_rejects_a_write_without_applying_it(
     store.close()
 
 
-@pytest.mark.slow
 def test_one_timeout_drops_all_idle_connections(
     address: LosingProxy, own_redis: OwnRedis, other_redis: OwnRedis
 ) -> None:

@@ -29,7 +29,6 @@ def events(own: OwnRedis) -> list[tuple[str, dict[str, str]]]:
     return own.client().xrange(stream)
 
 
-@pytest.mark.slow
 def test_a_write_whose_reply_was_lost_is_not_mistaken_for_a_conflict(own: OwnRedis) -> None:
     write("other", 1)  # load the script first, so that the write is the reply that is lost
     with CuttingProxy(own.port, cut_after=0) as proxy:
@@ -53,7 +52,7 @@ def test_a_server_that_freezes_and_thaws_within_the_deadline_applies_once(own: O
     assert read("a") == (1, 1)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.alone
 @pytest.mark.parametrize("moment", ["read", "write", "verify"])
 def test_a_frozen_server_is_an_error_within_the_deadline(own: OwnRedis, moment: str) -> None:

@@ -14,6 +14,8 @@ from tests.support.connections.own_redis import OwnRedis
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(valkey=1)
+
 
 def test_store_finds_the_primary_by_the_sentinels_of_a_django_redis_cache(
     location: str, own_redis: OwnRedis, settings: Settings
@@ -46,7 +48,6 @@ def test_counters_and_locks_continue_on_the_promoted_replica(
         assert client.role()[0] == "master"
 
 
-@pytest.mark.slow
 def test_unknown_service_is_named_in_the_error(location: str) -> None:
     store = RedisStore("redis", location.replace("orders", "unknown"))
     with pytest.raises(StoreUnavailable, match="service 'unknown'"):
@@ -54,7 +55,6 @@ def test_unknown_service_is_named_in_the_error(location: str) -> None:
     store.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("account", ["+@all", "-subscribe"])
 def test_every_connection_leaves_the_former_primary_when_sentinel_announces_a_switch(
     location: str, replica: OwnRedis, settings: Settings, monkeypatch: pytest.MonkeyPatch, account

@@ -37,7 +37,6 @@ def output_of(module: str, argument: int) -> str:
     return ran.stdout
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(60)
 def test_an_interrupted_handshake_does_not_crash_the_process(own_redis: OwnRedis) -> None:
     interrupted = int(output_of("tests.support.connections.interrupted_connects", own_redis.port))
@@ -45,7 +44,6 @@ def test_an_interrupted_handshake_does_not_crash_the_process(own_redis: OwnRedis
     assert interrupted > 0
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(60)
 def test_waiters_are_still_notified_after_interrupted_waits() -> None:
     counts = json.loads(output_of("tests.support.runtime.interrupted_waits", SECONDS))

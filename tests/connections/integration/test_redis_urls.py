@@ -10,6 +10,8 @@ from coordination.exceptions import InvalidArgument, StoreUnavailable
 from coordination.health.doctor import redis as redis_probe
 from tests.support.connections.own_redis import as_only_store
 
+pytestmark = pytest.mark.cases(oldest=1)
+
 
 class Tokens(redis.CredentialProvider):
     current = "first"
@@ -69,7 +71,6 @@ def test_each_new_connection_asks_the_credential_provider(own_redis, monkeypatch
             store.call("PING")
 
 
-@pytest.mark.slow
 def test_celerys_spelling_of_ssl_cert_reqs_is_applied(tls_url):
     untrusted = tls_url.partition("?")[0]
 

@@ -62,7 +62,6 @@ def test_many_threads_take_turns_on_few_sessions(monkeypatch):
     assert len({*at_once(*[borrow] * 6), *at_once(*[borrow] * 6)}) == 1
 
 
-@pytest.mark.slow
 def test_stuck_threads_starve_no_other_and_their_sessions_expire(monkeypatch):
     monkeypatch.setattr(bounded_pool, "SHRINK_EVERY_S", 0.05)
     sharing.close_idle()

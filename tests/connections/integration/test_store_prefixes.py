@@ -109,7 +109,6 @@ def use_redis():
     assert [client.call("HGET", key, "value") for key in set(keys)] == [b"1"]
 
 
-@pytest.mark.slow
 def test_an_account_limited_to_the_prefix_is_never_denied(tmp_path, settings, request):
     server = OwnRedis(tmp_path, "--appendonly", "yes", "--appendfsync", "always")
     request.addfinalizer(server.kill)
@@ -144,7 +143,6 @@ def test_an_account_limited_to_the_prefix_is_never_denied(tmp_path, settings, re
         assert all(key.startswith("shop:concord:") for key in admin.scan_iter())
 
 
-@pytest.mark.slow
 def test_a_cluster_works_with_a_prefix(redis_cluster, settings):
     stores = {"redis": store(redis_cluster.url, secrets.token_hex(4))}
     settings.COORDINATION = {"NODE": "test", "STORES": stores, "DEFAULT": next(iter(stores))}
@@ -152,7 +150,6 @@ def test_a_cluster_works_with_a_prefix(redis_cluster, settings):
     assert not losses()
 
 
-@pytest.mark.slow
 def test_a_new_prefix_is_an_empty_store(own_redis, settings):
     for prefix in ("shop-2", None, "shop"):
         settings.COORDINATION = {
@@ -165,7 +162,7 @@ def test_a_new_prefix_is_an_empty_store(own_redis, settings):
         assert losses() == (set() if prefix == "shop-2" else {"deleted"})  # data stayed behind
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("backend", ["redis", "zookeeper"])
 def test_changing_the_prefix_of_a_drained_store_is_no_loss(backend, own_redis, settings, request):
     location, tokens = own_redis.url, []
@@ -189,7 +186,6 @@ def test_changing_the_prefix_of_a_drained_store_is_no_loss(backend, own_redis, s
     assert tokens[0] < tokens[1]
 
 
-@pytest.mark.slow
 def test_zookeeper_nodes_are_below_the_prefix(zookeeper_hosts, settings):
     root = f"/{secrets.token_hex(4)}"
     for prefix in ("shop", "shop-2"):
@@ -205,7 +201,6 @@ def test_zookeeper_nodes_are_below_the_prefix(zookeeper_hosts, settings):
     assert sorted(children) == ["shop", "shop-2"]
 
 
-@pytest.mark.slow
 def test_rabbitmq_prefixes_separate_messages_and_their_state(rabbitmq_url, own_redis, settings):
     first = secrets.token_hex(4)
     for prefix in (first, f"{first}-2"):

@@ -97,7 +97,7 @@ def shown(store):
     return f"{settings!r} {client!r} {client.address}"
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize("backend", CLIENTS)
 @seeded()
 @given(data=st.data())
@@ -108,7 +108,7 @@ def test_location_is_accepted_or_refused_without_its_password(backend, data):
     assert SECRET not in urls.redact(location)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize("backend", CLIENTS)
 @seeded(100)
 @given(data=st.data())
@@ -132,7 +132,7 @@ def test_zookeeper_hosts_of_any_shape_are_accepted_or_refused(hosts):
     shown({"BACKEND": "zookeeper", "LOCATION": hosts})
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @seeded(100)
 @given(password=st.text(st.sampled_from("@:/?#[]%&=,; a4ä"), min_size=1) | st.text(min_size=1))
 def test_password_in_the_options_reaches_the_client_unchanged(password):

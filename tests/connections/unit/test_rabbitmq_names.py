@@ -31,7 +31,7 @@ def test_another_scheme_is_refused() -> None:
         address_of("redis://h")
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @given(st.integers(1, DELAY_BUCKET_MS_MAX))
 def test_delay_is_rounded_up_by_at_most_50_percent(delay_ms: int) -> None:
     rung = delay_bucket_ms(delay_ms)

@@ -14,6 +14,8 @@ from coordination.connections.redis.store import RedisStore
 from coordination.kernel.settings.validators import SettingsError
 from coordination.kernel.urls import redact
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 SECRET = "hunter2"
 
 

@@ -42,7 +42,8 @@ from coordination.exceptions import NotSupportedByStore, StoreUnavailable
 from tests.support.consensus.fixtures import RedisQuorumServers
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.core
+pytestmark = pytest.mark.cases(valkey="redis")
+
 
 MS = 5_000
 ME = "a" * 16
@@ -83,7 +84,6 @@ def register() -> Register:
     return Register(name=f"test:{secrets.token_hex(6)}", period=5)
 
 
-@pytest.mark.core(1)
 @examined(
     max_examples=40,
     deadline=None,
@@ -320,7 +320,6 @@ def test_redis_with_unsafe_settings_cannot_vote(
             client.config_set(setting, before)
 
 
-@pytest.mark.slow
 def test_redis_with_a_replica_cannot_vote(
     redis_acceptor: str,
     servers_of_quorum: RedisQuorumServers,

@@ -66,7 +66,7 @@ def test_empty_register_is_unchosen_and_can_be_written_later(group: RegisterGrou
     assert group.propose(key, "prepared") == Chosen("prepared")
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 def test_many_writers_of_many_keys_all_get_the_same_values(
     using: str, threads: ThreadPoolExecutor
 ) -> None:
@@ -170,7 +170,6 @@ def scripts_run(servers: RedisQuorumServers) -> dict[str, int]:
     return run
 
 
-@pytest.mark.slow
 def test_without_a_majority_results_are_unknown_and_show_if_the_value_was_sent(
     redis_quorum: str, servers_of_quorum: RedisQuorumServers, freeze: Callable[..., None]
 ) -> None:

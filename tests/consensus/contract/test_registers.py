@@ -11,12 +11,11 @@ from coordination.consensus.api import forget_before, register
 from coordination.consensus.client.register import WriteOnce
 from coordination.exceptions import CoordinationError, InvalidArgument, RegisterForgotten
 
-pytestmark = pytest.mark.core
-
 Made = Callable[..., WriteOnce]
 REGISTERS, WRITERS = 40, 6
 
 
+@pytest.mark.cases(quick="all")
 def test_first_value_wins(made: Made) -> None:
     cell = made()
 
@@ -57,7 +56,7 @@ def test_name_period_and_opening_are_the_identity(made: Made) -> None:
     assert [cell.read() for cell in cells] == ["0", "1", "2", "3", "4"]
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("opening", [None, "w0"])
 def test_concurrent_writers_get_the_same_value(
     using: str, opening: str | None, threads: ThreadPoolExecutor

@@ -42,7 +42,7 @@ def quorum(servers_of_quorum: RedisQuorumServers, elect: Elect) -> PaxosRegister
     return elect(servers_of_quorum.stores(), deadline_s=DEADLINE_S)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.parametrize("register", [CELL, VOTE], ids=["classic", "opening"])
 @pytest.mark.parametrize("victim", ALIASES)
 def test_one_frozen_acceptor_delays_nothing(
@@ -70,7 +70,7 @@ def test_killed_acceptor_delays_nothing_and_restarts_with_its_data(
         assert quorum.read(Register(name=name)) == name
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.alone
 @pytest.mark.parametrize("ask", ["decide", "read"])
 def test_call_without_a_majority_fails_by_its_deadline_and_recovers(

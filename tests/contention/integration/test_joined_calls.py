@@ -9,7 +9,7 @@ from tests.support.contention.open_transactions import open_transactions
 from tests.support.guarded.installing import tables
 from tests.support.transactions import broker
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -34,8 +34,7 @@ def _stores(settings, backend, monkeypatch):
         monkeypatch.setattr(store, "CLEANUP_SHARE", 1.0)
 
 
-@pytest.mark.sample(20)
-@pytest.mark.core(4)
+@pytest.mark.cases(ci=20)
 @pytest.mark.parametrize("row", NEVER_WAIT)
 def test_call_waits_for_no_transaction(row):
     call = NEVER_WAIT[row]
@@ -50,7 +49,7 @@ def test_call_waits_for_no_transaction(row):
         third.commit()
 
 
-@pytest.mark.sample(8)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("row", WAIT_LIKE_A_ROW)
 def test_call_waits_only_for_a_writer_of_the_same_subject(row):
     call = WAIT_LIKE_A_ROW[row]

@@ -24,7 +24,7 @@ from tests.support.threads import disconnected
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import DEADLINE_S, pass_time
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 CALLS = {
     "add": lambda name: counter(name).add(1),
@@ -59,7 +59,7 @@ def session_id():
     return execute("default", "SELECT pg_backend_pid()")[0][0]
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(quick=1)
 @pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
 def test_call_outwaits_the_stores_deadline(call, name, monkeypatch):
     with open_transactions(2) as (holder, waiter):
@@ -74,6 +74,7 @@ def test_call_outwaits_the_stores_deadline(call, name, monkeypatch):
         assert waiting.exception(DEADLINE_S) is None
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
 def test_timeout_explains_itself_and_spares_the_outer_block(call, name):
     with open_transactions(1) as (holder,), transaction.atomic():

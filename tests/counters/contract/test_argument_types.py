@@ -8,7 +8,6 @@ import pytest
 from coordination import counter
 
 
-@pytest.mark.core(1)
 def test_name_and_op_id_with_spaces_are_kept_apart(using, name):
     # Enough names that several share a Redis shard with `name`.
     for number in range(40 if using == "redis" else 2):
@@ -16,6 +15,7 @@ def test_name_and_op_id_with_spaces_are_kept_apart(using, name):
         assert counter(name, using=using).add(1, op_id=f"{number} op") == number + 1
 
 
+@pytest.mark.cases(ci=1)
 def test_uuid_and_int_are_the_same_as_their_text(using):
     name, op_id = uuid4(), uuid4()
     counter(name, using=using).add_many([(1, 17), (1, op_id)])

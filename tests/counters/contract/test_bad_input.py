@@ -13,7 +13,7 @@ MOST = 2**53 - 1
 BAD_AMOUNTS = [1.0, float("nan"), "1", None, True, MOST + 1, -MOST - 1, 1 << 20_000]
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize("amount", BAD_AMOUNTS, ids=lambda each: type(each).__name__)
 def test_non_integer_amount_is_rejected(made: Callable[..., Counter], amount: Any) -> None:
     c = made()
@@ -31,7 +31,7 @@ def test_non_integer_amount_is_rejected(made: Callable[..., Counter], amount: An
     assert c.read() == (0, 0)
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize("op_id", ["", "a ", "{x}", "a" * 201, 5.0, b"x", "\n"])
 def test_invalid_op_id_is_rejected(made: Callable[..., Counter], op_id: Any) -> None:
     c = made()

@@ -13,7 +13,8 @@ from coordination.exceptions import BoundExceeded, InvalidArgument, NotSupported
 from tests.support.counters.counter_stores import STORES
 from tests.support.threads import at_once
 
-pytestmark = pytest.mark.core
+pytestmark = pytest.mark.cases(quick="all", newest="all", valkey="redis")
+
 
 MOST = 2**53 - 1
 
@@ -54,6 +55,7 @@ def test_compare_and_set_writes_nothing_on_a_mismatch(made: Make) -> None:
 
 
 @pytest.mark.guarantee(name="idempotency")
+@pytest.mark.cases(quick="all")
 def test_repeated_op_id_gets_the_first_result(made: Make) -> None:
     c = made()
     first, second = secrets.token_hex(8), secrets.token_hex(8)

@@ -13,7 +13,6 @@ from tests.support.threads import at_once
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-@pytest.mark.core
 def test_a_deleted_counter_starts_again_at_the_callers_initial_value(made):
     stock = made(initial=10, minimum=5)
     assert not made().delete()
@@ -37,7 +36,6 @@ def test_a_deleted_counter_starts_again_at_the_callers_initial_value(made):
     ]
 
 
-@pytest.mark.core
 def test_op_ids_outlive_the_deletion(made):
     visits = made()
     assert not visits.delete(op_id="early")
@@ -53,7 +51,6 @@ def test_op_ids_outlive_the_deletion(made):
     assert visits.get() == 1
 
 
-@pytest.mark.core
 def test_a_hold_prevents_the_deletion(made, using):
     stock = made(initial=10, minimum=5)
     stock.add(1)
@@ -71,7 +68,6 @@ def test_a_hold_prevents_the_deletion(made, using):
     assert stock.delete(op_id="delete")
 
 
-@pytest.mark.core
 def test_concurrent_additions_to_deleted_shards_count_the_initial_value_once(made):
     views = made(initial=100, shards=4)
     for number in range(8):

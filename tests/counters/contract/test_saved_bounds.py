@@ -15,8 +15,6 @@ from coordination.counters.operations import DisplayedCounter
 from coordination.exceptions import BoundExceeded
 from tests.support.threads import at_once
 
-pytestmark = pytest.mark.core
-
 MOST = 2**53 - 1
 OPERATOR = {"actor": "ada", "reason": "counted the shelf"}
 
@@ -165,6 +163,7 @@ def test_rollback_restores_the_bounds(made: Make, using: str) -> None:
     assert made().get() == 1
 
 
+@pytest.mark.cases(ci=1)
 def test_random_calls_agree_with_a_model(made: Make) -> None:
     chance = random.Random(7)
     choices = {"minimum": (None, -MOST, -4, 0), "maximum": (None, MOST, 4, 0)}

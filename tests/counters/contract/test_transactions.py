@@ -11,8 +11,6 @@ from coordination.counters.api import Counter
 from coordination.exceptions import BoundExceeded
 from tests.support.threads import disconnected
 
-pytestmark = pytest.mark.core
-
 Make = Callable[..., Counter]
 
 

@@ -11,6 +11,8 @@ from coordination.exceptions import InvalidArgument
 from tests.support.threads import at_once
 from tests.support.waiting import pass_time
 
+pytestmark = pytest.mark.cases(quick=1, valkey=1)
+
 
 def test_concurrent_hits_do_not_exceed_the_limit(name: str) -> None:
     limit = counter.rate_limit(name, limit=10, per=3600)

@@ -80,7 +80,7 @@ def disturbed(begin: Callable[[float], Agent]) -> list[Agent]:
     return agents
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 def test_sum_equals_distinct_op_ids_despite_kills(
     using: str, name: str, start: Callable[[Callable[[AgentLog], None]], Agent]
 ) -> None:
@@ -97,7 +97,7 @@ def test_sum_equals_distinct_op_ids_despite_kills(
     assert c.read() == (len(begun), len(begun))
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=1)
 def test_processes_that_compare_and_set_in_loops_lose_no_change(
     using: str, name: str, start: Callable[[Callable[[AgentLog], None]], Agent]
 ) -> None:
@@ -108,7 +108,7 @@ def test_processes_that_compare_and_set_in_loops_lose_no_change(
     assert counter(name, using=using).read() == (25 * AGENTS, 25 * AGENTS)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 def test_a_history_with_stops_and_kills_is_linearizable(
     using: str, name: str, start: Callable[[Callable[[AgentLog], None]], Agent]
 ) -> None:

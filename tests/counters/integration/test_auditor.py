@@ -262,7 +262,6 @@ def test_violation_summary_names_both_values(own: OwnRedis) -> None:
         ("rubbish", "the store has -1 changes, but 3 were recorded"),
     ],
 )
-@pytest.mark.core
 def test_external_write_to_an_idle_counter_is_detected(
     own: OwnRedis, stored: str | None, told: str
 ) -> None:
@@ -296,7 +295,6 @@ def test_events_in_transit_are_no_violation(own: OwnRedis) -> None:
     assert not Violation.objects.exists()
 
 
-@pytest.mark.slow
 def test_unreachable_store_is_reported_without_a_violation(own: OwnRedis) -> None:
     count("a", 1)
     judged()

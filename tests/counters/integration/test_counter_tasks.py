@@ -104,6 +104,7 @@ def test_unreachable_store_is_returned_as_an_error(own_redis: OwnRedis) -> None:
     assert tasks.counter_add("a", 1, op_id="x")["value"] == 1
 
 
+@pytest.mark.cases(oldest="all")
 def test_each_step_of_an_eager_chain_with_a_task_id_counts_once() -> None:
     steps = chain(*(tasks.counter_add.si("a") for _ in range(3)))
     for _ in range(2):

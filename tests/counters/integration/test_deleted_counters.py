@@ -92,7 +92,7 @@ def assert_no_alarm(comparer=None):
     assert not replay("default").findings
 
 
-@pytest.mark.core(2)
+@pytest.mark.cases(ci=1)
 def test_a_deleted_counter_leaves_with_history(using, expire):
     views = counter("page views", initial=7, shards=3)
     for number in range(6):
@@ -123,7 +123,7 @@ def test_a_deleted_counter_leaves_with_history(using, expire):
     assert record("page views", store=using).value == 4
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_the_pruner_waits_for_the_deletions_event(using, expire):
     count("a", 1)
     judged()
@@ -174,7 +174,6 @@ def test_writers_remove_tombstones_without_an_observer(using, expire, monkeypatc
     assert not Event.objects.filter(name=f"{using} {first}").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("using", ["redis", "sqlite"], indirect=True)
 def test_events_that_arrive_after_the_removal_cause_no_violation(using, expire):
     for name in "ab":
@@ -190,7 +189,6 @@ def test_events_that_arrive_after_the_removal_cause_no_violation(using, expire):
     assert [(each.name, each.value) for each in CounterRecord.objects.all()] == [("b", 5)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("using", ["redis"], indirect=True)
 def test_a_deletion_whose_event_was_lost_is_recorded_once(using, expire):
     neighbour = next(name for name in map(str, range(200)) if shard_of(name) == shard_of("a"))
@@ -226,7 +224,6 @@ def test_a_counter_that_was_created_again_and_removed_by_sql_is_a_violation(usin
     assert confirmed().state == "VIOLATED"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("using", ["database"], indirect=True)
 def test_a_prepared_database_transaction_prevents_the_deletion(using):
     gid = secrets.token_hex(8)
@@ -245,7 +242,6 @@ def test_a_prepared_database_transaction_prevents_the_deletion(using):
     assert counter("a").delete(op_id="delete")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("using", ["zookeeper"], indirect=True)
 def test_a_stalled_writer_does_not_overwrite_a_new_znode_of_equal_version(
     using, expire, monkeypatch

@@ -188,6 +188,7 @@ def test_a_replay_gives_the_same_records(using: str, name: str) -> None:
     assert records() == before
 
 
+@pytest.mark.cases(ci=1)
 def test_concurrent_changes_are_all_audited(using: str, name: str) -> None:
     def work(number: int) -> None:
         for _ in range(10):
@@ -263,8 +264,7 @@ def overwrite(using: str, name: str, stored: tuple[int, int] | None) -> None:
             cursor.execute(f"{sql} WHERE name = %s", [*(stored or ()), name])
 
 
-@pytest.mark.sample(6)
-@pytest.mark.slow
+@pytest.mark.cases(ci=6)
 @pytest.mark.parametrize("busy", ["", "-other"], ids=["same", "other"])
 @pytest.mark.parametrize("stored", [(99, 2), (15, 3), None], ids=["change", "duplicate", "delete"])
 def test_damage_is_reported_once_under_traffic(
@@ -307,7 +307,7 @@ def _round(pruner: CounterPruner) -> None:
         pass
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 def test_pruning_keeps_the_last_and_unaudited_events(using: str) -> None:
     name = f"test:{secrets.token_hex(6)}"
     for _ in range(3):

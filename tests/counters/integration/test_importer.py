@@ -60,7 +60,6 @@ def test_record_has_no_bounds_unless_declared(own: OwnRedis) -> None:
     assert (row.value, row.initial, row.minimum, row.maximum) == (3, 0, None, None)
 
 
-@pytest.mark.slow
 def test_busy_counter_is_compacted_without_losing_changes(own: OwnRedis) -> None:
     hot = counter("hot")
     for _ in range(5):

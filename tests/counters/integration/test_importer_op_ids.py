@@ -64,7 +64,6 @@ def test_an_op_id_is_no_duplicate_after_a_loss_that_another_observer_saw(own):
     assert duplicates() == []
 
 
-@pytest.mark.slow
 def test_expired_op_ids_are_released_without_further_changes(own, settings, holds_op_ids):
     importer = an_importer()
     counter("a").add_many(CHANGES)

@@ -7,7 +7,6 @@ from tests.support.counters.counter_observing import audit, count, judged, obser
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-@pytest.mark.slow
 def test_next_auditor_checks_each_change_once(own, die_at):
     count("a", 1)
     judged()

@@ -295,7 +295,6 @@ def test_batches_over_several_shards_do_not_deadlock() -> None:
     assert c.get() == 120
 
 
-@pytest.mark.slow
 def test_missing_tables_error_suggests_migrate() -> None:
     with replaced_database("default"):
         with pytest.raises(StoreUnavailable, match="migrate"):

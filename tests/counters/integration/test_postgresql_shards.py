@@ -39,7 +39,6 @@ def row_count():
     return execute("default", "SELECT count(*) FROM concord_counter")[0][0]
 
 
-@pytest.mark.slow
 def test_more_transactions_than_shards_get_more_rows_and_reuse_them(views):
     for _ in range(2):
         with open_transactions(5) as transactions:
@@ -128,7 +127,6 @@ def test_an_addition_waits_for_an_open_set(views):
     assert added.result() == views.get() == 8
 
 
-@pytest.mark.slow
 def test_creating_many_counters_takes_a_bounded_number_of_locks():
     create = (
         "SELECT count(concord_counter_open_free(n::text, 0, 0)) FROM generate_series(1, 3000) n"
@@ -139,7 +137,6 @@ def test_creating_many_counters_takes_a_bounded_number_of_locks():
         assert execute("default", locks)[0][0] <= 2 * 1024
 
 
-@pytest.mark.slow
 def test_racing_transactions_on_new_counters_all_commit(views):
     pairs = [[counter(f"{name}{n}", shards=2, initial=5) for name in "ab"] for n in range(15)]
 

@@ -28,6 +28,8 @@ from tests.support.connections.postgresql_proxy import PostgresProxy
 from tests.support.counters.counter_operations import VERBS
 from tests.support.deadlines import GENEROUS_S, SHORT_S, within
 
+pytestmark = pytest.mark.cases(valkey=1)
+
 
 @pytest.fixture
 def use(settings: Settings) -> Callable[..., None]:
@@ -220,7 +222,6 @@ def test_add_many_is_one_script_with_an_event_for_each_amount(own: OwnRedis) -> 
     assert [each.after for each in c.history()] == [6, 3, 1]
 
 
-@pytest.mark.slow
 def test_event_stream_is_trimmed(own: OwnRedis) -> None:
     c = counter("a")
     with own.client() as client:

@@ -42,8 +42,7 @@ def own(own_zookeeper: OwnZooKeeper, use: Callable[..., None], root: str) -> Own
     return own_zookeeper
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("verb", VERBS)
 def test_change_with_a_lost_reply_is_applied_once(
     own_zookeeper: OwnZooKeeper, use: Callable[..., None], root: str, verb: str
@@ -78,7 +77,6 @@ def test_first_change_with_a_lost_reply_is_applied_once(
         registry.zookeeper_store("zookeeper").close()
 
 
-@pytest.mark.slow
 def test_concurrent_adds_with_lost_replies_count_once(
     own_zookeeper: OwnZooKeeper, use: Callable[..., None], root: str
 ) -> None:
@@ -121,7 +119,6 @@ def test_old_value_is_not_checked_against_new_bounds(
     assert counter(name, using=zookeeper_store).add(-5) == 95
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("own")
 def test_values_and_results_survive_a_restart(own_zookeeper: OwnZooKeeper) -> None:
     c = counter("a", minimum=0)
@@ -225,7 +222,6 @@ def test_only_the_latest_events_are_retained(
     assert [past.version for past in c.history()] == [12, 11, 10, 9, 8]
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("own")
 def test_all_concurrent_writers_succeed() -> None:
     c = counter("a")

@@ -13,7 +13,7 @@ from tests.support.dashboard.counters import counter_operator
 from tests.support.dashboard.locks import lock_operator
 from tests.support.dashboard.users import Web
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 def test_axe_detects_planted_violations(web: Web, open_tab: OpenTab) -> None:

@@ -1,5 +1,6 @@
 """An operator gets from Overview to a stopped or failing beat, and dismisses its alarm."""
 
+import pytest
 from playwright.sync_api import expect
 
 from coordination.health.api import reset_health
@@ -10,7 +11,7 @@ from tests.support.dashboard.browser.looks import take
 from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.users import make_user
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 def test_dismiss_a_stopped_beat(web, open_tab):

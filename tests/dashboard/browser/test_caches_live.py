@@ -16,7 +16,7 @@ from tests.support.dashboard.caches import ago, cache_operator, figures, process
 from tests.support.dashboard.transactions import observe
 from tests.support.dashboard.users import Web, viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 BAD = "<img/src=x/onerror=alert(1)>"
 STATES = """async ([rows, now, limits]) => {
@@ -25,6 +25,7 @@ STATES = """async ([rows, now, limits]) => {
 }"""
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("caches", "cache")
 def test_cache_pages_update_when_their_records_change(
     web: Web, open_tab: OpenTab, transactional_db: None
@@ -90,6 +91,7 @@ def test_cache_whose_redis_is_silent_shows_no_count_of_its_journal(web, open_tab
             expect(count).to_have_text("7")
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("ring")
 def test_the_ring_page_updates_when_members_change(
     web: Web, open_tab: OpenTab, transactional_db: None

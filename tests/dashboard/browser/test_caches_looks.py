@@ -14,7 +14,7 @@ from tests.support.dashboard.browser.pages import MARKS, OpenTab, live
 from tests.support.dashboard.caches import cache_operator
 from tests.support.dashboard.users import Web
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 @pytest.fixture

@@ -1,5 +1,6 @@
 """The wait-for page leads to a deadlock's error, and the summary fits and is accessible."""
 
+import pytest
 from playwright.sync_api import expect
 
 from coordination.transactions.core.endings import Ending
@@ -9,7 +10,7 @@ from tests.support.dashboard.transactions import Story, observe
 from tests.support.dashboard.users import viewer
 from tests.support.transactions.ending_counts import a_count, store
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 FOREIGN_KEY = (
     'IntegrityError: insert or update on table "shop_payment" violates foreign key constraint '

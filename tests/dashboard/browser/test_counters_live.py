@@ -25,7 +25,7 @@ from tests.support.dashboard.queues import ago
 from tests.support.dashboard.users import Web
 from tests.support.observing.observer_steps import whole_share
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 # Redis is used because the web process would keep a database store's connections open.
@@ -94,6 +94,7 @@ def test_a_long_list_is_paginated(web: Web, open_tab: OpenTab, transactional_db:
         expect(page.locator("#snapshot")).to_contain_text("not live")
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("counter")
 def test_the_counter_page_updates_live_and_can_adjust_the_value(
     web: Web, open_tab: OpenTab, transactional_db: None

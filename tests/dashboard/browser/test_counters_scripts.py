@@ -3,6 +3,8 @@
 import itertools
 from urllib.parse import unquote, urljoin
 
+import pytest
+
 from coordination.counters.core.events import counter_key
 from coordination.counters.observe.records import CounterRecord
 from dashboard.counters.rows import CounterDisplayRow
@@ -14,7 +16,7 @@ from tests.support.dashboard.browser.pages import MARKS, UNSAFE_NAMES, OpenTab, 
 from tests.support.dashboard.counters import record, waves
 from tests.support.dashboard.users import Web, viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 SAID = """async ([rows, now, limits]) => {
     const { boundsOf, rateAt, stateAt } = await import("/static/concord/js/counter/state.js");

@@ -15,6 +15,7 @@ pytestmark = MARKS
 UPDATE = "UPDATE ledger SET amount = 0"
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("waits")
 def test_a_blocking_session_appears_and_goes(ledgers, web, open_tab, monkeypatch):
     monkeypatch.setattr(thresholds, "BLOCKED_MS", 1_000)

@@ -1,5 +1,6 @@
 """Open pages follow health: a finding replaces a green state, and old figures lose their colour."""
 
+import pytest
 from playwright.sync_api import expect
 
 from coordination.caches.observe.records import CacheRecord
@@ -12,7 +13,7 @@ from tests.support.dashboard.locked_tables import locked
 from tests.support.dashboard.users import viewer
 from tests.support.health import all_processes_running
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 JOURNAL = {"acknowledged": 9, "database": 9, "journal": 0, "dead": 0, "missing": 0, "oldest_s": 0}
 

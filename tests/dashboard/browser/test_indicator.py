@@ -10,7 +10,7 @@ from tests.support.dashboard.counters import record
 from tests.support.dashboard.locked_tables import locked
 from tests.support.dashboard.users import viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 @pytest.mark.parametrize("label", ["Live", pytest.param("Polling", marks=pytest.mark.soak)])

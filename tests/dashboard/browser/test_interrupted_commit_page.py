@@ -16,7 +16,7 @@ from tests.support.transactions.block.abandoned_commits import pay
 from tests.support.transactions.block.writes import elsewhere
 from tests.support.waiting import pass_time
 
-pytestmark = [*MARKS, pytest.mark.usefixtures("ledgers")]
+pytestmark = [*MARKS, pytest.mark.usefixtures("ledgers"), pytest.mark.cases(ci=0)]
 
 
 def ordinary_and_recovered():

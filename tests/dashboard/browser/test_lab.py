@@ -11,7 +11,7 @@ from tests.support.dashboard.browser import looks
 from tests.support.dashboard.browser.pages import MARKS, OpenTab
 from tests.support.dashboard.users import Web, viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 # Waits until the drawings have been laid out for the current width and the loaded fonts.
 FITTED = """async () => {

@@ -13,7 +13,7 @@ from tests.support.dashboard.transactions import Story, observe
 from tests.support.dashboard.users import Web, viewer
 from tests.support.deadlines import within
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 ROWS = 6
 BACK_WITHIN_S = 6
@@ -132,7 +132,6 @@ def test_the_focus_stays_on_its_row_over_live_updates(
 
 
 # This test measures the recovery time, so other tests must not compete for the CPU.
-@pytest.mark.sample(1)
 @pytest.mark.alone
 def test_the_page_goes_stale_when_the_server_dies_and_recovers_without_reload(
     web: Web, open_tab: OpenTab, shown: ListScenario

@@ -15,7 +15,7 @@ from tests.support.dashboard.users import PASSWORD, Web, operator, viewer
 from tests.support.dashboard.workers import tell
 from tests.support.waiting import until
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 XSS = (
     "<script>alert(1)</script>",
@@ -28,7 +28,7 @@ XSS = (
 REASON = "the gateway is gone, ticket 3390"
 
 
-@pytest.mark.core
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("transactions")
 def test_a_person_signs_in_and_sees_rows_change_without_reload(web: Web, open_tab: OpenTab) -> None:
     viewer()
@@ -57,7 +57,6 @@ def test_a_person_signs_in_and_sees_rows_change_without_reload(web: Web, open_ta
         assert page.evaluate("window.notReloaded")
 
 
-@pytest.mark.sample(1)
 @pytest.mark.parametrize("address", ["/", "/verdicts/atomicity/"])
 def test_a_disconnected_page_does_not_report_the_auditor_as_late(
     web: Web, open_tab: OpenTab, address: str
@@ -81,6 +80,7 @@ def test_an_ended_session_redirects_to_login_and_back(web: Web, open_tab: OpenTa
         page.wait_for_url("**/login/?next=/locks/%3Fq%3Dorder")
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("transaction")
 def test_the_transaction_page_updates_live(web: Web, open_tab: OpenTab) -> None:
     story = in_doubt(ago_s=20)
@@ -105,6 +105,7 @@ def test_the_transaction_page_updates_live(web: Web, open_tab: OpenTab) -> None:
         expect(page.locator("#payload .code").first).to_contain_text('"cents": 1250')
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("workers")
 def test_the_workers_page_updates_live(web: Web, open_tab: OpenTab) -> None:
     with crew(), open_tab(web, viewer()) as page:
@@ -151,7 +152,7 @@ def test_names_are_escaped(web: Web, open_tab: OpenTab) -> None:
         expect(page.locator("#rows tr")).to_have_count(2 * len(XSS) + 1)
 
 
-@pytest.mark.core
+@pytest.mark.cases(ci="all")
 def test_an_operator_resolves_with_keyboard_and_reason(web: Web, open_tab: OpenTab) -> None:
     story = in_doubt()
     observe(story)

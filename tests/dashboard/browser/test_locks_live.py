@@ -27,7 +27,7 @@ from tests.support.dashboard.users import Web
 from tests.support.deadlines import within
 from tests.support.waiting import until
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 LOCKS = 5_000
 A_BATCH = 200
@@ -157,6 +157,7 @@ def test_a_lease_counts_down_and_expires_without_an_event(web: Web, open_tab: Op
         expect(page.locator('#facets a[data-key="ran_out"] .n')).to_have_text("1")
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("lock")
 def test_the_lock_page_updates_live(web: Web, open_tab: OpenTab) -> None:
     teller = Teller()

@@ -15,7 +15,7 @@ from tests.support.dashboard.browser.pages import MARKS, OpenTab, live
 from tests.support.dashboard.locks import Teller, again, held, lock_operator, queued
 from tests.support.dashboard.users import Web
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 @pytest.fixture

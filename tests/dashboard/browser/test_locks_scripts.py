@@ -17,7 +17,7 @@ from tests.support.dashboard.browser.pages import MARKS, UNSAFE_NAMES, OpenTab, 
 from tests.support.dashboard.locks import held, queued, record, wire
 from tests.support.dashboard.users import Web, viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 STATES = """async ([rows, now, limits, words]) => {
     const { stateAt, stateLabel } = await import("/static/concord/js/lock/state.js");
@@ -130,7 +130,6 @@ def graph_of(waits: list[tuple[str, str]], cycles: list[list[int]]) -> dict[str,
     return {"edges": edges, "cycles": cycles, "behind": []}
 
 
-@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("waits", "cycles"),
     [

@@ -12,7 +12,7 @@ from tests.support.dashboard.transactions import Story, many, observe
 from tests.support.dashboard.users import Web, operator
 from tests.support.dashboard.workers import tell
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 @pytest.fixture
@@ -113,6 +113,7 @@ def test_pages_while_the_guarantee_is_violated(web: Web, open_tab: OpenTab, mome
         take(page, "acknowledge")
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("overview")
 def test_an_outdated_verdict_becomes_unproven_without_a_reload(web: Web, open_tab: OpenTab) -> None:
     observe(*many(30))

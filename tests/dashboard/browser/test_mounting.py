@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from django.contrib.sessions.models import Session
 from playwright.sync_api import expect
 
@@ -10,7 +11,7 @@ from tests.support.dashboard.project import create_project, serve
 from tests.support.dashboard.transactions import Story, in_doubt, observe
 from tests.support.dashboard.users import PASSWORD, viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 PRODUCTION = """
 from config.settings import CONTENT_SECURITY_POLICY

@@ -33,7 +33,7 @@ from tests.support.dashboard.queues import (
 from tests.support.dashboard.transactions import observe
 from tests.support.dashboard.users import Web, viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 REASON = "a loop published them, ticket 4410"
 STATES = """async ([rows, now, limits]) => {
@@ -98,6 +98,7 @@ def test_the_state_becomes_unknown_when_the_sample_is_outdated(
         expect(page.locator("#sentence")).to_contain_text("has not been sampled for")
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("queue")
 def test_the_queue_page_updates_live(web: Web, open_tab: OpenTab, transactional_db: None) -> None:
     observe()

@@ -10,7 +10,7 @@ from tests.support.dashboard.browser.queue_scenes import a_long_life, a_past, ev
 from tests.support.dashboard.queues import again, ago, queue_operator
 from tests.support.dashboard.users import Web
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from tests.support.dashboard.locked_tables import locked
 from tests.support.dashboard.transactions import observe
 from tests.support.dashboard.users import PASSWORD, make_user, session_of, viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 OPACITY = """canvas => {
     const copy = new OffscreenCanvas(canvas.width, canvas.height).getContext("2d");

@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from playwright.sync_api import Page
 
@@ -14,7 +15,7 @@ from tests.support.dashboard.browser.pages import MARKS, OpenTab
 from tests.support.dashboard.users import Web, viewer
 from tests.support.transactions.transaction_histories import histories
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 HISTORIES = 150
 FOLD = """async ([stories, address]) => {

@@ -3,6 +3,7 @@
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 
+import pytest
 from django.db import connections
 from playwright.sync_api import expect
 
@@ -23,7 +24,7 @@ from tests.support.transactions.result_steps import (
 
 __all__ = ["no_calls"]
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 def check_out():

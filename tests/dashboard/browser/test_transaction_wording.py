@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.support.dashboard.browser import looks
@@ -9,7 +10,7 @@ from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.transactions import Story, in_doubt, observe
 from tests.support.dashboard.users import operator
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 DEFAULT = ("concord.atomic:default", "default")
 BILLING = ("concord.atomic:billing", "billing")
 JARGON = r"concord\.atomic|register|\bxa\b|pivot|default\s*voted"

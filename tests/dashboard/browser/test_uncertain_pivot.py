@@ -25,7 +25,7 @@ from tests.support.waiting import until
 
 __all__ = ["new_provider"]
 
-pytestmark = [*MARKS, pytest.mark.usefixtures("ledgers")]
+pytestmark = [*MARKS, pytest.mark.usefixtures("ledgers"), pytest.mark.cases(ci=0)]
 
 
 def lose_payment():

@@ -18,7 +18,7 @@ from tests.support.transactions.block.writes import add, elsewhere
 from tests.support.transactions.ledger import execute, prepared
 from tests.support.waiting import until
 
-pytestmark = [*MARKS, pytest.mark.usefixtures("ledgers")]
+pytestmark = [*MARKS, pytest.mark.usefixtures("ledgers"), pytest.mark.cases(ci=0)]
 
 
 def leave_prepared():
@@ -84,6 +84,7 @@ def abort(gid):
     elsewhere(lambda: operations.resolve(gid, outcome="aborted", actor="ada", reason="it is gone"))
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("commit")
 def test_page_follows_the_commit_until_it_has_a_timeline(web, open_tab):
     gid = elsewhere(leave_prepared)

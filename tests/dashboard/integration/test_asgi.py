@@ -33,6 +33,7 @@ def socket(path, origin=b"http://localhost", **scope):
     return {"type": "websocket", "path": path, "headers": headers, **scope}
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(
     ("application", "scope"),

@@ -24,7 +24,7 @@ def exported(client, query=""):
     return client.get(URL, {"format": "json", "q": query}).json()["rows"]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_action_is_listed_once_with_its_states_without_the_observer(root):
     counters.count("stock", 5)
     form = {"amount": 2, "reason": REASON}
@@ -57,7 +57,7 @@ def test_invalid_form_is_recorded_untranslated_in_the_dashboard_and_the_admin(ro
     assert all(re.match("[A-Z][a-z]+ ", each.error) for each in entries)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_results_are_labelled_and_filtered(root):
     every_result()
 
@@ -75,8 +75,7 @@ def test_results_are_labelled_and_filtered(root):
     assert "released_tokens" in root.get(f"/admin/coordination/auditentry/{done.pk}/change/").text
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("kind", ["lock", "queue", "counter", "cache", "transaction", "other"])
 def test_any_name_is_escaped_and_secrets_are_masked(root, kind):
     before = {"store": "a b/c", "kind": "<i>"}

@@ -33,7 +33,7 @@ def said(client: Client, **fields: str) -> str:
     return client.post(ADDRESS, form, follow=True).content.decode()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_invalidating_requires_post_a_permission_and_a_reason(rates: CoherentCache) -> None:
     record("rates")
     rates.set("eur", 1.08)
@@ -50,7 +50,7 @@ def test_invalidating_requires_post_a_permission_and_a_reason(rates: CoherentCac
     assert not Event.objects.filter(object="cache").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_invalidating_clears_every_tier_and_is_recorded(rates: CoherentCache) -> None:
     record("rates")
     rates.set_many({"eur": 1.08, "eur:old": 1.02, "gbp": 0.79, "e*": 1})

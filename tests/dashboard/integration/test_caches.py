@@ -71,7 +71,7 @@ def test_the_page_escapes_process_names_and_rejects_unknown_caches() -> None:
     assert nobody.get("/caches/").status_code == HTTPStatus.FORBIDDEN
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_key_is_looked_up_in_redis_and_in_every_process(rates: CoherentCache) -> None:
     record("rates")
     rates.set("eur", 1.08)
@@ -94,7 +94,7 @@ def test_the_owner_of_a_key_has_the_newest_version(sessions: WriteMigrateCache) 
     assert [(tier["status"], tier["bound_us"]) for tier in tiers] == [("newest", 0)] * 2
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_key_that_cannot_be_looked_up_says_why(rates: CoherentCache, settings: Settings) -> None:
     settings.CACHES = {"away": entry(LOCATION="redis://127.0.0.1:1/2")}
     record("away")

@@ -41,7 +41,7 @@ def now(name: str, **options: Any) -> int:
     return counter(name, using=STORE, **options).get()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_no_action_without_post_permission_or_csrf() -> None:
     count("a", 5)
     someone = signed_in(make_user("vera", "view_transactionrecord", "resolve_transaction"))
@@ -57,7 +57,7 @@ def test_no_action_without_post_permission_or_csrf() -> None:
     assert now("a") == 5
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_adjust_and_reset_need_separate_permissions() -> None:
     count("a", 5)
     adjuster = signed_in(make_user("ada", "view_transactionrecord", "adjust_counter"))
@@ -68,7 +68,7 @@ def test_adjust_and_reset_need_separate_permissions() -> None:
     assert "Adjusted by -2. The value is now 3." in adjusted(adjuster, "a").content.decode()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_an_adjustment_sent_twice_counts_once_and_is_kept_with_its_reason() -> None:
     count("a", 5)
     client = signed_in(counter_operator())
@@ -81,8 +81,7 @@ def test_an_adjustment_sent_twice_counts_once_and_is_kept_with_its_reason() -> N
     assert (change.amount, change.actor, change.reason) == (-2, "cora", REASON)
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     ("change", "said"),
     [
@@ -101,7 +100,7 @@ def test_an_invalid_adjustment_changes_nothing(change: dict[str, str], said: str
     assert now("a") == 5
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_reset_writes_the_initial_value() -> None:
     count("a", -3, initial=10)
     client = signed_in(counter_operator())
@@ -110,7 +109,7 @@ def test_a_reset_writes_the_initial_value() -> None:
     assert counter("a", using=STORE).history(1)[0].kind == "counter.reset"
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     ("change", "said"),
     [
@@ -133,7 +132,7 @@ def test_a_reset_does_not_discard_changes_made_after_page_load() -> None:
     assert now("a") == 8
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_an_unresponsive_store_reports_whether_the_change_applied(freeze_redis: Any) -> None:
     record("a", 7, store="redis")
     freeze_redis()
@@ -154,7 +153,7 @@ def carried(page: str) -> dict[str, str]:
     return {found[0]: found[1]}
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_admin_adjusts_and_resets_with_a_reason() -> None:
     count("a", 5, initial=1)
     client = signed_in(counter_operator())
@@ -175,7 +174,7 @@ def test_the_admin_adjusts_and_resets_with_a_reason() -> None:
     assert re.search(r"\b10\b[^<]* 1\.", the_admin(client, "reset", **done).content.decode())
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_admin_rejects_read_only_users_and_invalid_amounts() -> None:
     count("a", 5)
     reader = make_user("vera", "view_counterrecord", is_staff=True)
@@ -209,7 +208,7 @@ def test_deleting_needs_the_displayed_value_and_is_audited() -> None:
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_admin_deletes_once_if_the_form_is_sent_again() -> None:
     count("a", 5)
     client = signed_in(counter_operator())

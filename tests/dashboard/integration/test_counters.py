@@ -48,7 +48,7 @@ def several() -> None:
     record("wrong", -4, disputed="version 3 began at 9")
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_each_filter_returns_the_matching_counters(several: None) -> None:
     page = signed_in(viewer()).get("/counters/")
     assert page.status_code == HTTPStatus.OK
@@ -77,7 +77,7 @@ def test_rows_and_query_agree_on_every_state(several: None) -> None:
         assert found(f"state:{state}") == mine
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("text", ["value:many", "value:=5", "state:held", "value:>"])
 def test_an_invalid_filter_shows_an_error(text: str) -> None:
     with pytest.raises(FilterError):
@@ -146,8 +146,7 @@ def test_a_sharded_counter_has_one_page_with_the_sum() -> None:
     assert client.get("/counters/database/hot%201").status_code == HTTPStatus.NOT_FOUND
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("name", ["..", "a/../b", "a//b", "-", "x" * 200, "'\"<b>", "%2F"])
 def test_odd_names_have_pages(name: str) -> None:
     record(name, 4)
@@ -179,7 +178,7 @@ def test_counter_pages_require_the_view_permission() -> None:
         assert stranger.get(address).status_code == HTTPStatus.FORBIDDEN
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_violation_is_on_the_overview_the_verdict_and_its_counter() -> None:
     holds()
     count("a", 1, 2)
@@ -218,7 +217,7 @@ def test_search_finds_a_counter_by_name() -> None:
     assert "/counters/redis/some:2" in client.get("/find", {"q": "some:"}).text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_counter_with_spaces_in_its_name_has_a_page_a_filter_and_a_cursor():
     names = sorted(unusual_names())
     for name in names:

@@ -93,7 +93,7 @@ def test_an_invalid_filter_names_the_problem(text: str, said: str) -> None:
         parse_filter(text, TRANSACTION_GRAMMAR)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @given(st.text(max_size=80))
 def test_any_text_parses_or_raises_filter_error(text: str) -> None:
     try:
@@ -130,7 +130,7 @@ def test_database_and_memory_agree_on_every_filter() -> None:
         assert every_row(row_filter) == expected, text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
 def test_paging_forwards_and_backwards_shows_every_row_once() -> None:
     observe(*many(2 * PAGE_ROWS + 7), *(Story(ago_s=30 + i) for i in range(PAGE_ROWS + 3)))

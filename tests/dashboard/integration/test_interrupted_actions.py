@@ -54,7 +54,7 @@ def form_action(page):
     return unescape(re.search(r'<form method="post" action="(\?[^"]*)', page.text)[1])
 
 
-@pytest.mark.core
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("root", "_middleware")
 def test_a_dialog_after_the_session_ended_returns_to_its_page_and_says_so_once():
     client = Client()
@@ -67,7 +67,7 @@ def test_a_dialog_after_the_session_ended_returns_to_its_page_and_says_so_once()
     assert not AuditEntry.objects.exists()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.usefixtures("_middleware")
 def test_an_admin_confirmation_after_the_session_ended_returns_to_its_row(root):
     record = locks.record("order", holders=[locks.held("billing", 1)])
@@ -85,7 +85,7 @@ def test_an_admin_confirmation_after_the_session_ended_returns_to_its_row(root):
     assert not AuditEntry.objects.exists()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_browser_that_opens_an_action_gets_a_page_of_this_site(root):
     client = signed_in(root)
     for query in ("", "?_concord_page=//elsewhere.test/"):
@@ -95,7 +95,7 @@ def test_a_browser_that_opens_an_action_gets_a_page_of_this_site(root):
         assert "ran no action" in notices(follow(redirect))[0]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     ("action", "address"),
     [(ACTION, PAGE), (f"{ADMIN_LIST}?_concord_page={ADMIN_LIST}", ADMIN_LIST)],
@@ -114,7 +114,7 @@ def test_an_action_in_an_outage_is_not_run_and_its_page_says_so_later(root, acti
     assert "was not run" in notices(client.get(address, follow=True))[0]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_an_outage_during_an_action_leaves_its_effect_unknown(root, monkeypatch):
     client = signed_in(root)
 
@@ -130,7 +130,7 @@ def test_an_outage_during_an_action_leaves_its_effect_unknown(root, monkeypatch)
     assert "unknown whether" in notices(client.get(PAGE, follow=True))[0]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_script_does_not_use_up_the_result_of_an_action(root):
     client = signed_in(root)
     client.post(ACTION)
@@ -139,7 +139,7 @@ def test_a_script_does_not_use_up_the_result_of_an_action(root):
     assert len(notices(client.get(PAGE))) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_repeated_action_shows_only_its_own_result(root):
     client = Client()
     client.post(ACTION)

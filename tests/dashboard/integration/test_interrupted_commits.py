@@ -29,7 +29,7 @@ __all__ = ["four_ledgers"]
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases="__all__"),
     pytest.mark.usefixtures("four_ledgers"),
-    pytest.mark.slow,
+    pytest.mark.cases(ci=0),
 ]
 
 

@@ -34,7 +34,7 @@ def scenario(title: str) -> str:
     return one.comparison.query
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_partition_breaks_classic_3pc_but_not_3pc_with_a_register(client: Client) -> None:
     sides = found(client, scenario("Network partition"))
     assert sides["3pc-classic"].broken == "c and p1 committed, p2 aborted"
@@ -48,7 +48,7 @@ def test_another_process_takes_over_from_a_crashed_coordinator(client: Client) -
     assert side.uncertain_us < 50_000  # the worker was down for 200 ms
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_paxos_commit_ends_before_the_coordinators_database_is_back(client: Client) -> None:
     sides = found(client, scenario("Coordinator database outage"))
     assert sides["2pc"].uncertain_us > 16_000_000 > sides["paxos"].uncertain_us
@@ -59,7 +59,7 @@ def test_work_whose_reply_was_lost_is_done_once(client: Client) -> None:
         assert (side.broken, side.outcome) == (None, "committed")
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_past_the_deadline_two_phase_commit_rolls_back_and_a_saga_undoes(client: Client) -> None:
     sides = found(client, scenario("Missed deadline"))
     assert {side.outcome for side in sides.values()} == {"aborted"}
@@ -67,7 +67,7 @@ def test_past_the_deadline_two_phase_commit_rolls_back_and_a_saga_undoes(client:
     assert sides["saga"].uncertain_us == 0
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_three_phases_cost_more_than_two(client: Client) -> None:
     sides = found(client, scenario("No faults"))
     assert sides["3pc"].statements > sides["2pc"].statements
@@ -85,7 +85,7 @@ def test_a_link_with_a_fault_for_each_protocol_gives_the_released_run(client: Cl
     assert round(sides["3pc"].uncertain_us, -5) == 4_900_000
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_only_a_commit_without_blocking_is_green(client: Client) -> None:
     def verdicts(title: str) -> list[str]:
         page = client.get(f"/lab/?{scenario(title)}").text
@@ -101,7 +101,7 @@ def test_only_a_commit_without_blocking_is_green(client: Client) -> None:
     assert "Coordinator + Participant 1 committed, but Participant 2 aborted" in violated
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_fault_can_be_left_out(client: Client) -> None:
     page = client.get("/lab/?left=2pc&left-fault=crash,1,caller,5000&left-fault=message-lost,2")
     (_, without, _), _ = page.context["sides"][0].faults
@@ -127,7 +127,7 @@ def test_a_fault_that_never_triggers_is_marked(client: Client) -> None:
     assert page.content.decode().count("never triggered") == 3
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_seed_gives_the_same_schedule_as_the_simulate_command(client: Client) -> None:
     page = client.get("/lab/?left=2pc&right=paxos&seed=77&world=seed&left-fault=message-lost,1")
     drawn = fault_syntax.parse_fault(page.context["sides"][0].fault_params[0])
@@ -137,7 +137,7 @@ def test_a_seed_gives_the_same_schedule_as_the_simulate_command(client: Client) 
     assert again.context["sides"][0].findings == page.context["sides"][0].findings
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_counterexample_link_reproduces_the_violation(client: Client) -> None:
     page = client.get("/lab/?left=3pc-classic&right=2pc&many=1")
     classic, register = page.context["many"]
@@ -154,8 +154,7 @@ def test_only_one_campaign_runs_at_a_time(client: Client) -> None:
     assert "Another user is running schedules" in page.content.decode()
 
 
-@pytest.mark.sample(4)
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     ("query", "told"),
     [

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.dashboard.users import signed_in, viewer
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.slow]
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.cases(ci=0)]
 
 SEEDED = "left=2pc&right=paxos&seed=77&world=seed"
 

@@ -68,7 +68,7 @@ def test_request_and_force_release_need_separate_permissions(name: str) -> None:
     assert now_held(name) == token
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     ("change", "said"),
     [
@@ -114,7 +114,7 @@ def test_a_release_request_marks_the_lease_and_keeps_the_holder(name: str) -> No
     assert holder.revoked_at is not None
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_force_releasing_a_semaphore_needs_all_displayed_tokens(name: str) -> None:
     grants = [
         semaphore(name, permits=2, ttl=30, renew=False, using="redis").acquire(wait=0)
@@ -137,8 +137,7 @@ def test_force_releasing_a_semaphore_needs_all_displayed_tokens(name: str) -> No
     assert semaphore(name, permits=2, using="redis").info().holders == ()
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("route", ["lock-ask", "lock-force"])
 def test_an_unresponsive_store_shows_an_error_and_no_success(
     name: str, route: str, freeze_redis: Callable[[], None]
@@ -153,7 +152,7 @@ def test_an_unresponsive_store_shows_an_error_and_no_success(
     assert "Force-released token" not in text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_an_unconfigured_store_shows_an_error() -> None:
     save(record("a", store="elsewhere", holders=[held("x", 7)]))
     address = lock_url("elsewhere", "lock", "a", route="lock-force")

@@ -121,7 +121,7 @@ FILTERS = (
 )
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("text", FILTERS)
 def test_the_database_and_the_feed_read_a_filter_the_same_way(text: str) -> None:
     create_each_state()
@@ -131,7 +131,7 @@ def test_the_database_and_the_feed_read_a_filter_the_same_way(text: str) -> None
     assert [row.key for row in found] == [row.key for row in every if row_filter.matches(row, at)]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("query", ["queue:many", "kind:mutex", "state:open"])
 def test_an_invalid_filter_renders_the_page_with_an_error(query: str) -> None:
     response = signed_in(viewer()).get("/locks/", {"q": query})
@@ -177,7 +177,7 @@ def test_the_list_sorts_by_violation_waiters_and_name_across_pages() -> None:
     assert [row.key for row in backward] == expected
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("cursor", ["x", "1.1", f"2.{10**17}.redis lock a", "0.1.\x00 a b"])
 def test_a_broken_cursor_shows_the_first_page(cursor: str) -> None:
     save(record("a"))
@@ -185,7 +185,7 @@ def test_a_broken_cursor_shows_the_first_page(cursor: str) -> None:
     assert response.context["live"] is True
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_every_page_of_locks_asks_for_the_permission() -> None:
     save(record("a"))
     nobody, someone = signed_in(make_user("nobody")), signed_in(viewer())
@@ -195,8 +195,7 @@ def test_every_page_of_locks_asks_for_the_permission() -> None:
         assert someone.get(address).status_code in {HTTPStatus.OK, HTTPStatus.FOUND}
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("name", ODD_NAMES)
 def test_a_lock_of_any_name_has_a_page_that_shows_it_as_text(name: str) -> None:
     made = record(name, holders=[held(name, 7, context=name)], waiters=[queued(name)])
@@ -245,7 +244,7 @@ def test_the_page_of_a_lock_shows_holder_queue_grants_and_refusals() -> None:
         assert said in text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_semaphore_and_a_barrier_have_pages_too() -> None:
     permits = [held(f"w-{i}", 10 + i, mode="permit", limit=5) for i in range(3)]
     parties = [queued(f"p-{i}", mode="party", limit=4) for i in range(2)]
@@ -293,7 +292,7 @@ def test_without_waits_the_page_says_so() -> None:
     assert "No owner is waiting for a lock." in signed_in(viewer()).get("/waits/").content.decode()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_mutual_exclusion_has_a_tile_and_a_page_once_it_is_checked() -> None:
     client = signed_in(viewer())
     assert "Mutual exclusion" not in client.get("/").content.decode()

@@ -74,7 +74,6 @@ def messages():
     return {each.id.removeprefix("concord."): each.hint for each in found if each.id in ours}
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     ("routes", "login_url", "expected"),
     [
@@ -145,6 +144,7 @@ def test_login_url_that_names_no_route_is_an_error(site):
     assert list(messages()) == ["E172"]
 
 
+@pytest.mark.cases(ci=6)
 @pytest.mark.parametrize("name", ["dashboard", "concord_dashboard"])
 @pytest.mark.parametrize("prefix", ["/", "/site/"])
 @pytest.mark.parametrize("language", ["", "zh-hans/"])

@@ -38,7 +38,7 @@ def fail(times, url="/login/"):
     return [sign_in("mistyped", url).status_code for _ in range(times)]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("url", ["/login/", "/admin/login/"])
 def test_five_failures_lock_out_even_the_correct_password_until_the_time_is_over(url):
     assert fail(5, url) == [200, 200, 200, 200, 429]
@@ -62,7 +62,7 @@ def test_lockout_is_per_user_and_address_and_ignores_forwarded_headers():
     assert sign_in(PASSWORD, REMOTE_ADDR="192.0.2.9").status_code == 302
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_successful_login_resets_the_count_and_no_password_is_stored():
     fail(4)
     assert "mistyped" not in str(list(AccessAttempt.objects.values()))
@@ -115,7 +115,7 @@ def test_throttle_logins_keeps_the_projects_settings_and_is_idempotent():
     assert project["AXES_LOCKOUT_CALLABLE"].startswith("concord_dashboard.")
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_two_lines_throttle_a_new_project_that_has_its_own_dashboard_app(tmp_path):
     lines = (
         "LOGIN_URL = 'concord_dashboard:login'\n"

@@ -59,7 +59,7 @@ def test_a_cache_with_a_rejected_write_names_it(prices, get):
     assert "Newest" in section(page, 'id="look-up"')
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_cache_without_a_flusher_lists_some_of_its_unflushed_keys(prices, get, monkeypatch):
     monkeypatch.setattr(unwritten_rows, "KEY_ROWS", 3)
     prices.set_many({"a": 1, "password=hunter2": 2})
@@ -79,7 +79,7 @@ def test_a_cache_without_a_flusher_lists_some_of_its_unflushed_keys(prices, get,
     assert "There are more" in listed
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_stuck_lock_and_an_unserved_queue_are_marked_wherever_they_are_shown(get):
     stuck_lock("nightly")
     queues.record("emails", ready=3, oldest_s=600, seen_at=queues.ago(-600))

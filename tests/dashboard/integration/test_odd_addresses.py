@@ -16,7 +16,7 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 NUL = "a\x00"
 VALUES = [
-    pytest.param(NUL, id="nul", marks=pytest.mark.slow),
+    pytest.param(NUL, id="nul"),
     *(
         pytest.param(value, id=label, marks=pytest.mark.soak)
         for label, value in {"huge": "9" * 30, "year": "9999", "minus": "-1", "digit": "²"}.items()
@@ -108,7 +108,6 @@ def dashboard_responses(client, value, examples, *, one_by_one):
                 yield response
 
 
-@pytest.mark.core
 def test_an_id_with_a_nul_is_not_found_and_a_filter_with_one_is_rejected(client):
     assert client.get("/admin/coordination/transaction/%00/change/").status_code == 404
     assert client.get("/admin/coordination/transaction/?created_at__year=9999").status_code == 400
@@ -117,12 +116,14 @@ def test_an_id_with_a_nul_is_not_found_and_a_filter_with_one_is_rejected(client)
     assert r"'a\x00' contains a NUL character" in rejected.text
 
 
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("value", VALUES)
 def test_no_admin_route_fails(client, database, name, value):
     create_site(database, name)
     assert failures(admin_responses(client, value)) == []
 
 
+@pytest.mark.cases(ci=0)
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("value", VALUES)
 def test_no_dashboard_route_fails(client, database, name, value, pytestconfig):

@@ -141,12 +141,13 @@ def live_updates():
     return reads | {"digest": read_digest}
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("_small_limits")
 @pytest.mark.parametrize(
     "links",
     [
-        pytest.param(itself, marks=pytest.mark.core),
-        pytest.param(tabs, marks=pytest.mark.slow),
+        itself,
+        pytest.param(tabs, marks=pytest.mark.soak),
         pytest.param(variants, marks=pytest.mark.soak),
     ],
 )

@@ -56,7 +56,7 @@ def actions(gid: str) -> dict[str, str]:
     }
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_every_page_requires_a_login_and_the_view_permission() -> None:
     story = Story().committed()
     observe(story)
@@ -71,7 +71,7 @@ def test_every_page_requires_a_login_and_the_view_permission() -> None:
         assert "no-store" in seen["Cache-Control"], name
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_no_action_without_post_permission_or_csrf() -> None:
     story = in_doubt()
     observe(story)
@@ -106,7 +106,7 @@ def test_unknown_things_are_404() -> None:
         assert client.get(address).status_code == HTTPStatus.NOT_FOUND
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("query", ["-stat:x", '"open', "age:never", "x" * 600, "a " * 40])
 def test_an_invalid_filter_renders_the_page_with_an_error(query: str) -> None:
     response = signed_in(viewer()).get("/transactions/", {"q": query})
@@ -122,7 +122,7 @@ def test_an_added_term_is_appended_to_the_filter_in_the_url() -> None:
     assert response["Location"] == "/transactions/?q=name%3Abank.%2A+age%3A%3E30s"
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("cursor", ["x", "o.1", "u.99999999999999999999.a", "o.1.<script>"])
 def test_a_broken_cursor_shows_the_first_page(cursor: str) -> None:
     observe(Story().committed())
@@ -130,7 +130,7 @@ def test_a_broken_cursor_shows_the_first_page(cursor: str) -> None:
     assert response.context["live"] is True
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_long_list_is_cut_into_pages() -> None:
     observe(*many(60))
     first = signed_in(viewer()).get("/transactions/")
@@ -165,7 +165,7 @@ def begin_undecided() -> str:
     return tx.gid
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     ("change", "said"),
     [
@@ -186,7 +186,7 @@ def test_an_invalid_resolution_changes_nothing(change: dict[str, str], said: str
     assert TransactionRecord.objects.get(gid=gid).outcome is None
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick="all", ci=0)
 def test_an_operator_aborts_a_transaction_once_and_is_recorded() -> None:
     gid = begin_undecided()
     client = signed_in(operator())
@@ -208,7 +208,7 @@ def test_retry_sends_again_and_is_recorded() -> None:
     assert "Retried the pending requests." in response.content.decode()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_stuck_transaction_is_explained_and_all_can_be_retried() -> None:
     gid = begin_undecided()
     Transaction.objects.filter(gid=gid).update(deadline_at="2020-01-01T00:00Z")
@@ -222,7 +222,7 @@ def test_a_stuck_transaction_is_explained_and_all_can_be_retried() -> None:
     assert "Transactions retried: 1." in response.content.decode()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_heuristic_outcome_is_acknowledged_from_its_page() -> None:
     gid = begin_undecided()
     Transaction.objects.filter(gid=gid).update(outcome="aborted", ended_at=Now(), heuristic="mixed")
@@ -254,7 +254,7 @@ def broken(gid: str, **fields: object) -> Violation:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_interventions_are_found_by_any_of_their_words() -> None:
     for number in range(1, 61):
         actor = "otto" if number % 2 else "vera"
@@ -269,14 +269,14 @@ def test_interventions_are_found_by_any_of_their_words() -> None:
     assert shown(q="otto retry ticket 7") == [57, 47, 37, 27, 17, 7]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_overview_counts_unacknowledged_violations() -> None:
     broken("bank-1")
     Verdict.objects.update(violations=12, acknowledged=11)
     assert "12 open violations" in signed_in(viewer()).get("/").content.decode()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_violation_stays_red_with_its_evidence_until_it_is_acknowledged() -> None:
     story = heuristic()
     observe(story)
@@ -297,6 +297,7 @@ def test_a_violation_stays_red_with_its_evidence_until_it_is_acknowledged() -> N
     assert violation.acknowledged_reason == REASON
 
 
+@pytest.mark.cases(quick="all")
 def test_no_verdict_and_a_late_verdict_are_not_green() -> None:
     client = signed_in(viewer())
     assert "UNPROVEN" in client.get("/").content.decode()
@@ -312,8 +313,7 @@ def test_no_verdict_and_a_late_verdict_are_not_green() -> None:
     assert 'data-s="unknown"' in late
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("name", XSS)
 def test_names_are_escaped(name: str) -> None:
     story = Story((name, "bank_a"), name=name, key=name, args={"note": name}).refused(name)
@@ -346,7 +346,7 @@ def test_the_csp_forbids_inline_code_except_the_import_map() -> None:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_panel_that_fails_shows_unknown_and_breaks_nothing() -> None:
     def fail() -> list[dict[str, str]]:
         raise RuntimeError("no")

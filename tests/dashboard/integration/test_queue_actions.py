@@ -65,7 +65,7 @@ def bury(of: Queue, number: int) -> None:
 ACTIONS = ("pause", "resume", "redrive", "move", "purge", "go-on", "stop")
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_no_action_without_post_permission_or_csrf(q: Queue) -> None:
     bury(q, 1)
     q.publish("x")
@@ -103,7 +103,7 @@ def test_pause_and_purge_need_separate_permissions(q: Queue) -> None:
     assert q.stats().ready == 1
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_queue_is_paused_as_asked_and_resumed(q: Queue) -> None:
     client = signed_in(queue_operator())
     assert "Paused consuming" in said(client, to(q, "pause"), form(consuming="1"))
@@ -116,8 +116,7 @@ def test_a_queue_is_paused_as_asked_and_resumed(q: Queue) -> None:
     assert not q.stats().consuming_paused
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     ("change", "told"),
     [
@@ -137,7 +136,7 @@ def test_an_invalid_purge_deletes_nothing(q: Queue, change: dict[str, object], t
     assert not QueueSweep.objects.exists()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_purge_is_limited_to_the_displayed_count_and_is_idempotent(
     q: Queue,
 ) -> None:
@@ -154,7 +153,7 @@ def test_a_purge_is_limited_to_the_displayed_count_and_is_idempotent(
     assert (row.actor, row.reason, row.state) == ("quinn", REASON, BulkState.DONE)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_dead_letters_are_redriven_and_messages_moved(q: Queue) -> None:
     bury(q, 4)
     client = signed_in(queue_operator())
@@ -168,7 +167,7 @@ def test_dead_letters_are_redriven_and_messages_moved(q: Queue) -> None:
     assert "name" in said(client, to(q, "move"), counted(1, to=""))
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_large_purge_can_be_stopped_and_resumed_from_the_page(q: Queue) -> None:
     q.publish_many(range(3 * STEP_SIZE))
     expected = operations.BulkRequest(
@@ -194,7 +193,7 @@ def test_a_large_purge_can_be_stopped_and_resumed_from_the_page(q: Queue) -> Non
     assert "unknown-1" in said(client, to(q, "stop"), {"op": "unknown-1"})
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_one_message_can_be_requeued_moved_or_discarded(q: Queue) -> None:
     bury(q, 3)
     letters = queue(f"{q.name}.dlq", using="redis")
@@ -239,8 +238,7 @@ def test_a_message_action_needs_its_permission_and_the_displayed_queue(q: Queue)
     assert q.stats().ready == 1
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("action", ["pause", "redrive", "purge"])
 def test_an_unresponsive_store_shows_an_error_and_no_success(
     q: Queue, action: str, freeze_redis: Callable[[], None]
@@ -264,7 +262,7 @@ def test_an_unconfigured_store_shows_an_error() -> None:
     assert NOTHING_DONE in text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_queue_page_limits_the_number_of_messages(q: Queue) -> None:
     row = record(q.name, ready=MESSAGE_ROWS + 9)
     for _ in range(MESSAGE_ROWS + 9):

@@ -120,7 +120,7 @@ def test_a_failing_queue_is_listed_among_those_that_need_attention(monkeypatch) 
     assert list_queries.count_by_state(at)["failing"] == 1
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_first_page_reads_only_its_queues() -> None:
     QueueRecord.objects.bulk_create(
         QueueRecord(key=f"redis {n}", store="redis", name=str(n)) for n in range(1_000)
@@ -153,7 +153,7 @@ FILTERS = (
 )
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("text", FILTERS)
 def test_the_database_and_the_rows_read_a_filter_the_same_way(text: str) -> None:
     create_each_state()
@@ -167,7 +167,7 @@ def test_the_tested_filters_cover_every_filter_key() -> None:
     assert all(any(f"{key}:" in text for text in FILTERS) for key in QUEUE_GRAMMAR.keys)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("query", ["dead:many", "state:open", "since:soon"])
 def test_an_invalid_filter_renders_the_page_with_an_error(query: str) -> None:
     response = signed_in(viewer()).get("/queues/", {"q": query})
@@ -175,7 +175,7 @@ def test_an_invalid_filter_renders_the_page_with_an_error(query: str) -> None:
     assert "Clear the filter" in response.content.decode()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_sort_order_holds_across_pages() -> None:
     for i in range(PAGE_ROWS * 2 + 7):
         name = f"n-{i:03}"
@@ -202,14 +202,14 @@ def test_the_sort_order_holds_across_pages() -> None:
     assert [row.key for row in backward] == expected
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("cursor", ["x", "1.1", "9.redis a", "0.redis \x00a"])
 def test_a_broken_cursor_shows_the_first_page(cursor: str) -> None:
     record("a")
     assert signed_in(viewer()).get("/queues/", {"older": cursor}).context["live"] is True
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_every_page_of_queues_asks_for_the_permission() -> None:
     made = record("a")
     sent = message(made, "waiting")
@@ -220,8 +220,7 @@ def test_every_page_of_queues_asks_for_the_permission() -> None:
         assert someone.get(address).status_code == HTTPStatus.OK
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("name", ODD_NAMES)
 def test_a_queue_of_any_name_has_a_page_that_shows_it_as_text(name: str) -> None:
     made = record(name, dead=1)
@@ -299,7 +298,7 @@ def test_a_store_without_totals_shows_no_balance() -> None:
     assert row.missing is None
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_unsupported_actions_are_disabled_with_a_reason(rabbitmq_queues: str) -> None:
     record("sms", store="rabbitmq", counts=False, ready=6, dead=1)
     text = signed_in(queue_operator()).get("/queues/rabbitmq/sms").content.decode()
@@ -346,7 +345,7 @@ def test_the_message_page_shows_its_history_across_queues() -> None:
         assert words in text, words
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_message_body_is_read_from_the_store() -> None:
     q = queue(f"body:{now().timestamp()}", using="redis")
     id_ = q.publish({"to": "<b>ann</b>", "at": now()}, headers={"trace": "t-1"})
@@ -360,7 +359,7 @@ def test_the_message_body_is_read_from_the_store() -> None:
     assert "Left the queue" in gone
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_pages_render_while_the_store_is_unresponsive(
     freeze_redis: Callable[[], None],
 ) -> None:
@@ -375,7 +374,7 @@ def test_pages_render_while_the_store_is_unresponsive(
     assert "History" in response.content.decode()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_search_finds_a_queue_by_name() -> None:
     record("emails")
     record("twice")

@@ -39,7 +39,7 @@ def test_a_ring_shows_its_members_and_what_a_change_would_move() -> None:
     joined.leave()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_an_invalid_ring_shows_an_error() -> None:
     client = signed_in(viewer())
     assert "name" in client.get("/ring/", {"name": "a*"}).context["error"]
@@ -48,7 +48,7 @@ def test_an_invalid_ring_shows_an_error() -> None:
     assert "member" in page.context["error"]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_key_is_migrated_to_another_node(sessions: WriteMigrateCache) -> None:
     record("sessions", policy="write-migrate")
     node = sessions.node
@@ -68,7 +68,7 @@ def test_a_key_is_migrated_to_another_node(sessions: WriteMigrateCache) -> None:
     assert "is not a live node" in said(to="elsewhere")
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_node_is_drained_and_it_is_recorded_who_did_it(sessions: WriteMigrateCache) -> None:
     record("sessions", policy="write-migrate")
     node = sessions.node

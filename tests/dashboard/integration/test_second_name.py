@@ -19,7 +19,7 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank
 SECOND_NAME_URLS = "tests.support.dashboard.second_name_urls"
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_no_module_imports_the_first_name():
     """It may be the project's own package."""
     paths = [*(ROOT / "dashboard").rglob("*.py"), *(ROOT / "concord_dashboard").rglob("*.py")]
@@ -32,7 +32,7 @@ def test_no_module_imports_the_first_name():
     ] == []
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_all_pages_render_without_the_projects_templates_static_files_or_admin(settings):
     settings.ROOT_URLCONF, settings.TEMPLATES = SECOND_NAME_URLS, []
     lock_scenes.every_state()
@@ -69,7 +69,7 @@ def test_all_pages_render_without_the_projects_templates_static_files_or_admin(s
     assert signed_in(make_user("nobody")).get("/ops/concord/").status_code == 403
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     ("name", "urlconf", "prefix"),
     [("dashboard", "config.urls", "/"), ("concord_dashboard", SECOND_NAME_URLS, "/ops/concord/")],
@@ -107,13 +107,13 @@ def test_missing_urls_are_reported(settings):
     assert check_urls_included() == []
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_listing_both_names_is_reported(tmp_path):
     create_project(tmp_path, "reports", 'INSTALLED_APPS += ["dashboard"]')
     assert "concord.W170" in check(tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_projects_own_dashboard_app_does_not_require_postgresql(tmp_path):
     on_sqlite = """
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": BASE_DIR / "db"}}

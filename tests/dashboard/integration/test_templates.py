@@ -19,7 +19,7 @@ def test_an_undefined_variable_is_detected(source: str, undefined: list[str]) ->
     undefined.clear()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_pages_with_data_render_without_undefined_variables() -> None:
     lock_scenes.every_state()
     counter_scenes.every_state()

@@ -5,7 +5,7 @@ import pytest
 from dashboard.lists.export import csv_cell
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=10)
 @pytest.mark.parametrize("sign", "=+-@\uff1d\uff0b\uff0d\uff20")
 @pytest.mark.parametrize("lead", ["", "  ", "\t", "\r", "\n", "\u3000", "\ufeff", '"'])
 def test_a_formula_is_prefixed_with_an_apostrophe(lead, sign):

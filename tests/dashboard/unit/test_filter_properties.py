@@ -51,7 +51,7 @@ VALUES = texts(
 ZONES = st.sampled_from([ZoneInfo(name) for name in ("UTC", "Asia/Shanghai", "America/Adak")])
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize("name", GRAMMARS)
 @seeded(300)
 @given(data=st.data(), zone=ZONES)

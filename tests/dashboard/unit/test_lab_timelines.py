@@ -31,7 +31,7 @@ def states(drawn, title):
     return [(bar["labels"][0], bar["hue"]) for bar in bars]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize("fault", SharedFault)
 def test_a_shared_fault_hits_every_pair_of_protocols(fault):
     for seed, (left, right) in enumerate(combinations(sorted(ADAPTERS), 2), 1):
@@ -81,8 +81,7 @@ def test_a_saga_compensates_without_blocking():
     assert labels == ["working", "APPLIED", "COMPENSATED"]
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize("protocol", sorted(ADAPTERS))
 def test_random_runs_can_be_drawn_and_offer_only_valid_faults(protocol):
     side = ComparisonSide(protocol=protocol, faults=None)

@@ -13,7 +13,8 @@ SOCKET = SCRIPTS / "live/socket.js"
 IMPORT = re.compile(r'(?:from |import |import\()"(\.[^"]+)"')
 #: A page shows "Snapshot" unless it subscribes to a topic or reports a source that it polls.
 DATA_SOURCE = re.compile(r"new Topic\(|(?<!function )reportSource\(")
-MAY_NOT_RUN = re.compile(r"mark\.(soak|sample|skip|xfail)")
+MAY_NOT_RUN = re.compile(r"mark\.(soak|skip|xfail)")
+SHARE_OF_CI = re.compile(r"mark\.cases\(.*?\bci=([^,)]+)")
 
 
 @cache
@@ -33,7 +34,9 @@ def marked_pages(source):
         for decorator in decorators:
             if not ast.unparse(decorator).startswith("pytest.mark.live_page("):
                 continue
-            if not any(MAY_NOT_RUN.search(ast.unparse(node)) for node in assignments + decorators):
+            nearest_first = "\n".join(map(ast.unparse, decorators + assignments))
+            share = SHARE_OF_CI.search(nearest_first)
+            if not MAY_NOT_RUN.search(nearest_first) and (share is None or share[1] == "'all'"):
                 yield from map(ast.literal_eval, decorator.args)
 
 

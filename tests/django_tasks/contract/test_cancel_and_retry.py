@@ -35,7 +35,10 @@ from tests.support.queues.consumption import one
 from tests.support.threads import at_once
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 DAY = timedelta(days=1)
 
@@ -90,6 +93,7 @@ def test_cancel_finishes_a_scheduled_task_and_retry_schedules_it_again(anywhere,
     assert anywhere.queue(name).stats().delayed == 1
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("is_retried", [False, True])
 def test_message_that_was_reserved_before_the_cancel_never_runs(every_store, name, add, is_retried):
     result = add(1, 2)
@@ -107,7 +111,7 @@ def test_message_that_was_reserved_before_the_cancel_never_runs(every_store, nam
     reconcile_until(every_store, lambda: not rows(every_store).get().has_obsolete_message)
 
 
-@pytest.mark.core(2)
+@pytest.mark.cases(ci=1)
 def test_retry_keeps_the_id_gives_new_attempts_and_deletes_the_dead_letter(every_store, name):
     q = every_store.queue(name)
     q.redeclare(max_attempts=1)
@@ -185,7 +189,6 @@ def test_running_task_is_cancelled_only_once_its_worker_is_lost(database, name, 
     assert "may not have started" in result.errors[0].traceback
 
 
-@pytest.mark.slow
 def test_retry_does_not_repeat_an_atomic_effect(database, name, worker):
     database.queue(name).redeclare(max_attempts=1)
     result = task_bodies.once.using(queue_name=name).enqueue(name)
@@ -206,8 +209,7 @@ def test_unknown_id_has_no_effect_and_a_result_is_rejected(database, add, call):
         call(add())
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_cancel_races_workers(every_store, name, worker, tmp_path):
     log = tmp_path / "started"
     task = task_bodies.noted.using(queue_name=name)
@@ -236,7 +238,6 @@ def test_cancel_races_workers(every_store, name, worker, tmp_path):
     assert started() == list(range(82))
 
 
-@pytest.mark.core(2)
 @pytest.mark.parametrize("point", ["task.change.before", "task.change.after"])
 def test_killed_cancel_changes_all_or_nothing(anywhere, name, add, tmp_path, point):
     result = add(run_after=timezone.now() + DAY)
@@ -265,7 +266,6 @@ def test_purged_task_ends_and_can_be_retried(every_store, name, add):
     assert finished(purged).return_value == 1
 
 
-@pytest.mark.core(2)
 def test_task_whose_message_vanished_without_a_trace_ends(every_store, name, add):
     result = add()
     run(every_store, one(every_store.queue(name)))
@@ -275,7 +275,6 @@ def test_task_whose_message_vanished_without_a_trace_ends(every_store, name, add
     assert state(result.task.get_result("lost")) == ["FAILED", TaskDiscarded]
 
 
-@pytest.mark.core(2)
 def test_task_that_became_a_dead_letter_without_starting_ends(every_store, name, add):
     result = add()
     q = every_store.queue(name)

@@ -20,7 +20,7 @@ from tests.support.django_tasks.task_queues import finished, summary
 from tests.support.queues import agents
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
 @pytest.fixture
@@ -64,7 +64,7 @@ def is_running(pid):
     return Path(f"/proc/{pid}").exists()
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 def test_child_is_replaced_after_its_number_of_tasks(every_store, name, limited_worker, warnings):
     results = [leaking_tasks.leak.using(queue_name=name).enqueue() for _ in range(24)]
     limited_worker(every_store, MAX_TASKS_PER_CHILD=8)
@@ -77,7 +77,6 @@ def test_child_is_replaced_after_its_number_of_tasks(every_store, name, limited_
     assert warnings.read_text() == ""
 
 
-@pytest.mark.core
 def test_child_is_replaced_after_the_task_that_exceeds_its_memory(database, name, limited_worker):
     limited_worker(database, MAX_MEMORY_PER_CHILD=resident_kib() + 50 * 1024)
     leak = leaking_tasks.leak.using(queue_name=name)
@@ -96,6 +95,7 @@ def test_limit_below_the_size_of_a_new_child_warns_once(database, name, limited_
     assert "each child runs only one task" in warning
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("may_fork", [True, False])
 def test_atomic_tasks_take_effect_once_with_a_child_for_each(
     database, name, limited_worker, warnings, monkeypatch, may_fork
@@ -113,7 +113,6 @@ def test_atomic_tasks_take_effect_once_with_a_child_for_each(
     assert warnings.read_text() == ""
 
 
-@pytest.mark.core
 def test_slow_exit_holds_up_the_shutdown_but_no_task(database, name, limited_worker, tmp_path):
     slow = leaking_tasks.exit_slowly.using(queue_name=name).enqueue(str(tmp_path))
     worker = limited_worker(database, MAX_TASKS_PER_CHILD=1)

@@ -27,7 +27,7 @@ from tests.support.django_tasks.task_queues import attempt_next, finished, summa
 from tests.support.queues.consumption import one
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
 @pytest.fixture
@@ -59,7 +59,9 @@ def lose_worker(worker, backend, result):
 
 
 @pytest.mark.guarantee(name="task-records")
-@pytest.mark.parametrize("pool", [pytest.param("threads", marks=pytest.mark.core), "processes"])
+@pytest.mark.parametrize(
+    "pool", [pytest.param("threads", marks=pytest.mark.cases(quick="all")), "processes"]
+)
 def test_timeout_in_a_hook(database, name, worker, enqueue, log, pool):
     result = enqueue(cut_off_tasks.timed_hook, log)
     worker(database, atomic="default", pool=pool)
@@ -81,6 +83,7 @@ def test_exit_in_a_hook(database, name, enqueue, log, caplog):
     assert "on_commit hook failed" in caplog.text
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("max_attempts", [1, 5])
 def test_crash_of_a_child_in_a_hook(database, name, worker, enqueue, log, max_attempts):
     database.queue(name).redeclare(max_attempts=max_attempts, backoff=600)
@@ -95,6 +98,7 @@ def test_crash_of_a_child_before_its_commit_is_a_failure(database, worker, enque
     assert summary(finished(result)) == ["FAILED", 1, HandlerCrashed]
 
 
+@pytest.mark.cases(ci=1)
 def test_killed_last_attempt(every_store, name, worker, log):
     every_store.queue(name).redeclare(max_attempts=1, visibility=3)
     result = cut_off_tasks.hooked.using(queue_name=name).enqueue(log, "crash")
@@ -123,6 +127,7 @@ def test_killed_last_attempt_waits_while_its_outcome_is_unknown(database, name, 
     assert summary(finished(result)) == ["FAILED", 1, WorkerVanished]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("limit", "action"), [(2, SettleAction.RELEASE), (1, SettleAction.RETRY)])
 def test_aborted_attempt_goes_back_while_its_outcome_is_unknown(
     database, name, enqueue, monkeypatch, limit, action
@@ -140,6 +145,7 @@ def test_aborted_attempt_goes_back_while_its_outcome_is_unknown(
     assert not TaskRow.objects.get(pk=result.id).errors
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("has_committed", [True, False])
 def test_reader_and_sweeper_without_another_worker(database, worker, enqueue, log, has_committed):
     if has_committed:
@@ -156,6 +162,7 @@ def test_reader_and_sweeper_without_another_worker(database, worker, enqueue, lo
     )
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("action", ["cancel", "purge"])
 def test_lost_attempt_cannot_be_cancelled_or_discarded(
     database, name, worker, enqueue, log, action

@@ -13,7 +13,7 @@ from tests.support.django_tasks.task_queues import finished, summary
 from tests.support.queues.consumption import one
 from tests.support.waiting import pass_time, until
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 POOLS = ["threads", "processes"]
 
@@ -37,7 +37,8 @@ def deploy(worker, log):
     return run
 
 
-@pytest.mark.parametrize("pool", [pytest.param("threads", marks=pytest.mark.core), "processes"])
+@pytest.mark.cases(ci=1)
+@pytest.mark.parametrize("pool", ["threads", "processes"])
 @pytest.mark.parametrize("task", [exporting, aexporting], ids=["sync", "async"])
 def test_task_outlasts_more_deploys_than_it_has_attempts(
     database, name, worker, deploy, log, pool, task
@@ -54,6 +55,7 @@ def test_task_outlasts_more_deploys_than_it_has_attempts(
     assert summary(finished(result)) == ["SUCCESSFUL", 1]
 
 
+@pytest.mark.cases(ci=1)
 def test_message_is_ready_at_once_and_is_no_suspect(every_store, name, deploy, log):
     exporting.using(queue_name=name).enqueue(log)
     deploy(every_store)
@@ -63,6 +65,7 @@ def test_message_is_ready_at_once_and_is_no_suspect(every_store, name, deploy, l
     assert (delivery.attempts, delivery.suspect) == (1, False)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", POOLS)
 @pytest.mark.parametrize("atomic", [None, "default"])
 def test_task_with_one_attempt_does_not_start_again(database, name, deploy, log, pool, atomic):

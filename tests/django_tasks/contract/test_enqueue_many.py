@@ -24,7 +24,10 @@ from tests.support.threads import at_once
 from tests.support.transactions.block.writes import list_databases
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 FRAMEWORK = InvalidTask.__module__.removesuffix(".exceptions")
 
@@ -53,7 +56,6 @@ def signals():
         task_enqueued.disconnect(receiver)
 
 
-@pytest.mark.core
 def test_calls_run_in_their_order(every_store, name, declare):
     given = [1, "nul \0 %s \\", {"a": [None, 1e300]}, "é"]
     with signals() as received:
@@ -101,7 +103,6 @@ def test_callers_with_unique_calls_in_opposite_orders_do_not_deadlock(database, 
     )
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     ("call", "error"),
     [
@@ -122,7 +123,6 @@ def test_bad_call_names_its_position(database, name, declare, after, call, error
     assert_nothing_enqueued(database, name)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -173,7 +173,6 @@ def test_unreachable_database_gives_concords_error(database, declare, monkeypatc
         enqueue_many(task, [()])
 
 
-@pytest.mark.core
 def test_calls_commit_with_the_callers_transaction(every_store, name, declare, after):
     task = declare()
     using = every_store.database
@@ -229,7 +228,7 @@ def test_calls_commit_with_an_old_snapshot(anywhere, name, declare, after, level
     assert after.counts() == [(2, 0)]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("count", "size"), [(5_000, 1), (100, 200_000)], ids=["many", "large"])
 def test_statements_are_few_and_bounded(every_store, name, declare, after, count, size):
     calls = values(*["x" * size] * count)

@@ -16,7 +16,10 @@ from tests.support.django_tasks.task_queues import attempt_next, summary
 from tests.support.logged_errors import logged_errors
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 EXPIRED = ["FAILED", 0, TaskExpired]
 
@@ -28,7 +31,6 @@ def skip(monkeypatch):
     return lambda seconds: monkeypatch.setattr(expiry, "now_ms", lambda: now_ms() + seconds * 1000)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("by", ["worker", "sweeper"])
 def test_late_task_fails_quietly_and_is_followed_up(
     every_store, name, declare, after, skip, caplog, by
@@ -73,7 +75,6 @@ def test_time_counts_from_run_after(anywhere, declare, skip):
         assert [summary(overdue), summary(deferred)].count(EXPIRED) == expected
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("step", ["fail", 0], ids=["failed", "postponed"])
 def test_task_that_has_started_does_not_expire(anywhere, name, declare, skip, tmp_path, step):
     task = declare(task_bodies.scripted, expires=600, backoff=0)
@@ -86,7 +87,7 @@ def test_task_that_has_started_does_not_expire(anywhere, name, declare, skip, tm
     assert summary(result)[0] == "SUCCESSFUL"
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_task_expires_while_its_lock_is_busy(anywhere, name, declare, skip):
     result = declare(follow_up_tasks.guarded, expires=600).enqueue(name)
     with lock(name):

@@ -23,7 +23,10 @@ from tests.support.django_tasks.task_queues import attempt_next, finished, fork_
 from tests.support.queues.consumption import one
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 
 @pytest.fixture
@@ -48,7 +51,7 @@ def fail_unreported(backend, name):
         attempt_next(backend, name)
 
 
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.guarantee(name="task-follow-ups")
 def test_only_the_final_failure_is_reported(every_store, name, watched, after):
     task = watched(max_attempts=2, backoff=0)
@@ -73,8 +76,7 @@ def test_failure_of_an_atomic_task_is_reported(anywhere, name, watched, after):
 
 
 @pytest.mark.guarantee(name="task-follow-ups")
-@pytest.mark.slow
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("is_atomic", [False, True], ids=["plain", "atomic"])
 def test_timeout_and_crash_of_a_child_are_reported(
     every_store, name, watched, after, worker, is_atomic
@@ -89,7 +91,7 @@ def test_timeout_and_crash_of_a_child_are_reported(
     assert sorted(after.reported()) == sorted([hung.id, crashed.id])
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_killed_worker_is_reported_by_the_next(every_store, name, watched, after, worker):
     every_store.queue(name).redeclare(visibility=1)
     result = watched().enqueue("die")
@@ -101,7 +103,6 @@ def test_killed_worker_is_reported_by_the_next(every_store, name, watched, after
     assert after.reported() == [result.id]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("then", ["sweep", "retry", "stop"])
 def test_killed_worker_is_reported_although_the_message_is_gone(
     anywhere, name, watched, after, worker, monkeypatch, then
@@ -121,7 +122,6 @@ def test_killed_worker_is_reported_although_the_message_is_gone(
     assert after.reported() == ([] if then == "stop" else [result.id])
 
 
-@pytest.mark.slow
 def test_killed_last_attempt_is_reported_while_its_message_waits(
     database, name, watched, after, worker, monkeypatch
 ):
@@ -143,7 +143,6 @@ def test_killed_last_attempt_is_reported_while_its_message_waits(
     assert after.reported() == [result.id]
 
 
-@pytest.mark.slow
 def test_committed_task_of_a_killed_worker_is_not_reported(
     database, name, watched, after, worker, monkeypatch
 ):
@@ -158,6 +157,7 @@ def test_committed_task_of_a_killed_worker_is_not_reported(
     assert after.reported() == []
 
 
+@pytest.mark.cases(ci=1)
 def test_dead_letter_without_an_attempt_is_reported(every_store, name, watched, after):
     result = watched().enqueue()
     one(every_store.queue(name)).reject()
@@ -181,6 +181,7 @@ def test_cancel_stop_and_purge_are_no_failures(anywhere, name, watched, after):
     assert after.reported() == []
 
 
+@pytest.mark.cases(ci=1)
 def test_retry_and_redrive_that_fail_again_report_again(every_store, name, watched, after):
     result = watched().enqueue("raise")
     attempt_next(every_store, name)
@@ -243,7 +244,7 @@ def test_refused_handler_comes_later_and_hides_no_failure(database, name, watche
     assert after.reported() == [result.id]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_kill_before_the_commit_of_the_record(every_store, name, watched, after, tmp_path):
     every_store.queue(name).redeclare(visibility=1)
     result = watched().enqueue("raise")
@@ -255,7 +256,7 @@ def test_kill_before_the_commit_of_the_record(every_store, name, watched, after,
     assert after.reported() == [result.id]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_kill_between_the_record_and_the_settlement(every_store, name, watched, after, tmp_path):
     every_store.queue(name).redeclare(visibility=1)
     result = watched().enqueue("raise")

@@ -21,7 +21,10 @@ from tests.support.django_tasks.task_queues import attempt_next, finished, fork_
 from tests.support.threads import at_once
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 RETURN, RAISE = ("return",), ("raise",)
 
@@ -32,7 +35,7 @@ def advance(backend, *results):
     groups.advance({(backend.database, group.pk): [result.id for result in results]})
 
 
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.guarantee(name="task-follow-ups")
 def test_final_step_follows_the_last_part_once(every_store, name, declare, after):
     task = declare(max_attempts=2, backoff=0)
@@ -49,8 +52,7 @@ def test_final_step_follows_the_last_part_once(every_store, name, declare, after
     assert after.results()[0].return_value == [2, 1]
 
 
-@pytest.mark.slow
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 def test_worker_needs_no_sweeper_whatever_ends_the_parts(every_store, name, declare, after, worker):
     task = declare(max_attempts=1, timeout=1)
     calls = [RETURN, RAISE, ("die",), ("hang",), RETURN, RETURN]
@@ -77,6 +79,7 @@ def test_final_step_follows_using(anywhere, declare, after):
     assert after.queue.stats().delayed == 1
 
 
+@pytest.mark.cases(ci=1)
 def test_purged_parts_count_as_failed(every_store, name, declare, after):
     enqueue_many(declare(), [RETURN] * 3, then=after.finish)
     attempt_next(every_store, name)
@@ -86,7 +89,6 @@ def test_purged_parts_count_as_failed(every_store, name, declare, after):
     assert until(lambda: sweep(every_store) or after.counts()) == [(1, 2)]
 
 
-@pytest.mark.slow
 def test_part_of_a_killed_worker_ends_although_its_message_is_gone(
     anywhere, name, declare, after, worker, monkeypatch
 ):
@@ -103,6 +105,7 @@ def test_part_of_a_killed_worker_ends_although_its_message_is_gone(
     assert after.counts() == [(0, 1)]
 
 
+@pytest.mark.cases(ci=1)
 def test_joined_unique_task_is_a_part_of_each_group(anywhere, name, declare, after):
     task = declare(unique="{value}")
     task.enqueue(value=1)
@@ -187,7 +190,7 @@ def test_sweeper_reaches_the_parts_behind_many_pending_ones(
 
 
 @pytest.mark.guarantee(name="task-follow-ups")
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 def test_last_parts_that_end_at_once_enqueue_one_final_step(anywhere, name, declare, after):
     results = enqueue_many(declare(), [RETURN] * 4, then=after.finish)
     attempt_next(anywhere, name, count=4)

@@ -19,7 +19,10 @@ from tests.support.django_tasks import report_tasks
 from tests.support.django_tasks.report_tasks import report
 from tests.support.django_tasks.task_queues import attempt_next, summary
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 PLAIN = report.module_path
 EU = f"{PLAIN}:eu"
@@ -117,6 +120,7 @@ def test_run_replaces_only_the_failed_runs_of_its_own_schedule(anywhere, name, d
     assert (summary(eu)[0], summary(us)[0]) == ("FAILED", "READY")
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("failing", "region"), [(EU, "eu"), (PLAIN, "all")], ids=["eu", "plain"])
 def test_health_follows_each_schedule(anywhere, name, deploy, failing, region):
     scheduler = deploy(anywhere, None, "eu")

@@ -13,7 +13,10 @@ from tests.support.django_tasks.task_queues import attempt_next, finished, summa
 from tests.support.logged_errors import logged_errors
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 
 @pytest.fixture
@@ -24,7 +27,7 @@ def scripted(name, tmp_path):
     return enqueue
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 @pytest.mark.parametrize("atomic", [True, pytest.param(False, marks=pytest.mark.soak)])
 def test_worker_postpones_and_rejects(every_store, name, worker, scripted, pool, atomic):
@@ -63,7 +66,6 @@ def test_postponement_keeps_the_earlier_attempts(anywhere, name, scripted):
         assert summary(result) == [*expected, ValueError]
 
 
-@pytest.mark.core
 def test_only_the_latest_free_runs_are_stored(anywhere, name, scripted):
     result = scripted(-1, -1)
     rows = TaskRow.objects.using(anywhere.database).filter(pk=result.id)
@@ -88,8 +90,7 @@ def test_rejection_is_final_without_a_dead_letter_queue(database, name, scripted
     assert retry(result.id)
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=2)
 def test_unknown_task_waits_for_a_newer_worker(every_store, name, monkeypatch):
     every_store.queue(name).redeclare(max_attempts=1)
     result = task_bodies.add.using(queue_name=name).enqueue(1)

@@ -153,6 +153,7 @@ def test_watcher_queries_only_for_long_tasks_and_new_reports(
         watching.step()
 
 
+@pytest.mark.cases(ci=1)
 def test_stop_cancels_a_waiting_task_and_leaves_a_finished_one(anywhere, name, enqueue):
     done = enqueue(task_bodies.add)
     attempt_next(anywhere, name)
@@ -226,7 +227,6 @@ def test_stop_between_the_read_and_the_write_of_a_start_prevents_it(
     assert summary(result) == ["FAILED", 1, WorkerVanished, TaskCancelled]
 
 
-@pytest.mark.slow
 def test_atomic_task_that_has_committed_stays_successful_after_a_crash(
     database, name, worker, enqueue
 ):
@@ -239,8 +239,9 @@ def test_atomic_task_that_has_committed_stays_successful_after_a_crash(
 
 
 @pytest.mark.guarantee(name="stopped-tasks")
-@pytest.mark.slow
-@pytest.mark.parametrize("pool", [pytest.param("threads", marks=pytest.mark.core), "processes"])
+@pytest.mark.parametrize(
+    "pool", [pytest.param("threads", marks=pytest.mark.cases(quick="all")), "processes"]
+)
 @pytest.mark.parametrize(
     ("task", "seen"),
     [(long_tasks.reporting, "TaskCancelled"), (long_tasks.areporting, "CancelledError")],
@@ -260,7 +261,7 @@ def test_running_task_is_stopped_and_rolled_back(
     until(lambda: is_empty(database, name))
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_task_is_stopped_on_every_store(every_store, name, worker, enqueue, log):
     result = enqueue(long_tasks.reporting, str(log))
     worker(every_store)
@@ -270,7 +271,6 @@ def test_task_is_stopped_on_every_store(every_store, name, worker, enqueue, log)
     until(lambda: is_empty(every_store, name))
 
 
-@pytest.mark.slow
 def test_child_is_stopped_in_a_query_and_can_use_its_database(database, worker, enqueue):
     result = enqueue(long_tasks.querying)
     worker(database, pool="processes")
@@ -283,7 +283,7 @@ def test_child_is_stopped_in_a_query_and_can_use_its_database(database, worker, 
         assert not cursor.fetchall()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("options", [{"pool": "processes"}, {"timeout": 4}], ids=POOLS[::-1])
 def test_task_that_ignores_its_stop_is_not_retried_after_the_kill_or_the_timeout(
     database, name, worker, enqueue, monkeypatch, options
@@ -298,7 +298,7 @@ def test_task_that_ignores_its_stop_is_not_retried_after_the_kill_or_the_timeout
     until(lambda: is_empty(database, name))
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("max_attempts", [1, 5])
 def test_stopped_task_is_not_retried_after_its_worker_is_killed(
     database, name, worker, enqueue, max_attempts
@@ -314,7 +314,7 @@ def test_stopped_task_is_not_retried_after_its_worker_is_killed(
     assert get_progress(result.id).done == 1
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", POOLS)
 @pytest.mark.parametrize(
     ("task", "seen"),
@@ -332,7 +332,7 @@ def test_own_timeout_is_raised_inside_the_task(
     assert until(lambda: log.exists() and log.read_text().split()) == [seen]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", POOLS)
 def test_own_timeout_may_exceed_the_queues(database, worker, enqueue, pool):
     result = enqueue(long_tasks.patient)
@@ -340,7 +340,6 @@ def test_own_timeout_may_exceed_the_queues(database, worker, enqueue, pool):
     assert summary(finished(result)) == ["SUCCESSFUL", 1]
 
 
-@pytest.mark.slow
 def test_stuck_thread_does_not_block_the_exit_but_a_tasks_own_thread_does(
     database, name, worker, enqueue, log
 ):
@@ -354,7 +353,6 @@ def test_stuck_thread_does_not_block_the_exit_but_a_tasks_own_thread_does(
     assert agent.wait() == 0
 
 
-@pytest.mark.slow
 def test_retry_waits_for_the_cleanup_in_the_child(database, name, worker, enqueue, log):
     database.queue(name).redeclare(max_attempts=2, backoff=0.01)
     result = enqueue(long_tasks.slow_to_clean_up, str(log))

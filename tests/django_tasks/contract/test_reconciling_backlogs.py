@@ -17,7 +17,10 @@ from tests.support.django_tasks.task_queues import attempt_next, summary
 from tests.support.queues.consumption import one
 from tests.support.table_statistics import rows_read
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 DISCARDED = ["FAILED", 0, TaskDiscarded]
 
@@ -40,8 +43,6 @@ def started(backend):
     return sweeper
 
 
-@pytest.mark.slow
-@pytest.mark.core(1)
 @pytest.mark.parametrize("store", ["postgresql", "redis"])
 def test_cancel_retry_and_dead_letters_do_not_make_it_read_the_backlog(
     request, backend, store, name
@@ -73,6 +74,7 @@ def test_cancel_retry_and_dead_letters_do_not_make_it_read_the_backlog(
     assert summary(rejected) == ["FAILED", 0, TaskDeadLettered]
 
 
+@pytest.mark.cases(ci=1)
 def test_purges_are_not_hidden_by_a_cancel_or_by_each_other(anywhere, name):
     first, *others = schedule(name)
     TaskRow.objects.using(anywhere.database).update(enqueued_at=timezone.now())

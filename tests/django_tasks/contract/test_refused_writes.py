@@ -18,7 +18,10 @@ from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import attempt_next, summary
 from tests.support.queues.consumption import one
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 
 def sql(text):
@@ -51,7 +54,7 @@ def refuse(monkeypatch):
     sql("DROP FUNCTION refuse CASCADE; DROP SEQUENCE refusals")
 
 
-@pytest.mark.sample(4)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("error", ["read_only_sql_transaction", "disk_full"])
 @pytest.mark.parametrize("size", [1, 5_000])
 def test_success_outlasts_an_outage(tasks, name, refuse, error, size):

@@ -23,7 +23,10 @@ from tests.support.databases import ALIASES
 from tests.support.django_tasks.task_queues import attempt_next, summary
 from tests.support.threads import at_once
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 REPLACED = ["FAILED", 1, ConnectionError, TaskCancelled]
 RETRYING = ["READY", 1, ConnectionError]
@@ -80,6 +83,7 @@ def failing_schedules():
     return [problem.params["error"] for problem in found if problem.cause is Cause.SCHEDULE_FAILED]
 
 
+@pytest.mark.cases(ci=1)
 def test_outage_leaves_one_run_and_shows_in_health_until_a_success(anywhere, name, schedule):
     digests = schedule(anywhere)
     runs = [digests.failed_run() for _ in range(4)]
@@ -135,7 +139,6 @@ def test_backlog_of_an_earlier_release_is_replaced(database, schedule):
     assert digests.rows.get().unfinished_ids == []
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("newer", ["waiting", "skipped", "cancelled"])
 def test_run_that_fails_after_the_next_was_enqueued(database, schedule, newer):
     digests = schedule(database)

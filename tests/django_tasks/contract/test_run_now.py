@@ -24,7 +24,10 @@ from tests.support.queues.encryption import use_keys
 from tests.support.threads import at_once
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 DAY = timedelta(days=1)
 
@@ -54,7 +57,6 @@ def fail_without_settling(backend, q):
     return lambda: acknowledgements.settle(q.store, q.declared, [outcome])
 
 
-@pytest.mark.core
 def test_task_runs_now_with_the_attempts_that_it_has_left(every_store, name, q, scripted):
     result = scripted("fail", 3600, "fail", "fail")
     assert run_now(result.id) is False
@@ -146,7 +148,6 @@ def test_sweeper_keeps_a_request_until_the_message_is_settled(
     assert summary(result) == ["SUCCESSFUL", 2, ValueError]
 
 
-@pytest.mark.slow
 def test_request_of_a_killed_caller_does_not_end_a_later_delay(anywhere, name, scripted, tmp_path):
     q = anywhere.queue(name)
     result = scripted(3600, 3600)
@@ -172,6 +173,7 @@ def test_concurrent_calls_run_the_task_once(every_store, name, q, scripted):
     assert summary(result) == ["READY", 2, ValueError, ValueError]
 
 
+@pytest.mark.cases(ci=1)
 def test_cancel_wins_a_race_and_a_retried_task_can_run_now(every_store, name, q, scripted, worker):
     result = scripted("fail", "fail", "return")
     attempt_next(every_store, name)
@@ -199,7 +201,6 @@ def test_unique_task_stands_in_for_callers_that_ask_for_now(anywhere, name):
     assert summary(result) == ["SUCCESSFUL", 1]
 
 
-@pytest.mark.slow
 def test_rabbitmq_drops_the_delayed_message(rabbitmq_queues, backend, name, scripted):
     tasks = backend(rabbitmq_queues)
     q = tasks.queue(name)

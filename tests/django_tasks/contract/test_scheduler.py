@@ -32,7 +32,10 @@ from tests.support.queues.consumption import drained
 from tests.support.threads import at_once
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 # Both are due decades from now, so that no run falls into a test.
 EARLY = "0 0 * 2 1#5"
@@ -82,6 +85,7 @@ def shown():
     return status.statuses()[0]
 
 
+@pytest.mark.cases(quick="all")
 def test_racing_schedulers_make_up_one_missed_run(every_store, name, deploy):
     schedulers = [deploy(every_store) for _ in range(4)]
     next_run_at = shown().next_run_at
@@ -97,8 +101,7 @@ def test_racing_schedulers_make_up_one_missed_run(every_store, name, deploy):
     assert shown().next_run_at == next_run_at
 
 
-@pytest.mark.sample(8)
-@pytest.mark.core(4)
+@pytest.mark.cases(ci=8)
 @pytest.mark.parametrize("point", [*(f"schedule.{point}" for point in POINTS), "relay"])
 def test_run_is_enqueued_once_wherever_a_scheduler_is_killed(
     every_store, name, deploy, tmp_path, point
@@ -118,7 +121,6 @@ def test_run_is_enqueued_once_wherever_a_scheduler_is_killed(
     assert runs(every_store) == [message.id]
 
 
-@pytest.mark.core(2)
 @pytest.mark.parametrize("point", POINTS)
 def test_frozen_scheduler_neither_blocks_another_nor_repeats_a_run(
     database, deploy, tmp_path, point

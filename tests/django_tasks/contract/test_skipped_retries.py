@@ -7,9 +7,10 @@ from tests.support.databases import ALIASES
 from tests.support.django_tasks.task_bodies import exclusive_after_crash
 from tests.support.django_tasks.task_queues import finished
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("is_manual", [False, True])
 def test_retry_after_a_crash_does_the_work(database, name, worker, tmp_path, is_manual):
     database.queue(name).redeclare(max_attempts=1 if is_manual else 2)

@@ -15,11 +15,11 @@ from tests.support.django_tasks.cut_off_tasks import exporting, lines, release, 
 from tests.support.django_tasks.task_queues import finished, summary
 from tests.support.waiting import pass_time, until
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 STOPPED = ["FAILED", 1, TaskCancelled]
 WORKERS = [
-    pytest.param({"atomic": "default"}, id="atomic", marks=pytest.mark.core),
+    pytest.param({"atomic": "default"}, id="atomic"),
     pytest.param({"atomic": "default", "pool": "processes"}, id="atomic-child"),
     pytest.param({}, id="plain"),
     pytest.param({"pool": "processes"}, id="child"),
@@ -53,6 +53,7 @@ def has_result():
     return Group.objects.filter(name="result").exists()
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("options", WORKERS)
 def test_view_gets_the_tasks_rows(start_export, log, options):
     result = start_export(options)
@@ -64,6 +65,7 @@ def test_view_gets_the_tasks_rows(start_export, log, options):
     assert until(lambda: lines(log)[2:]) == ["stop"]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("options", WORKERS)
 @pytest.mark.parametrize("scope", ["transaction", "savepoint"])
 def test_task_runs_again_after_the_views_rollback(start_export, log, options, scope):
@@ -79,6 +81,7 @@ def test_task_runs_again_after_the_views_rollback(start_export, log, options, sc
     assert (lines(log).count("start"), has_result()) == (2, True)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("options", WORKERS)
 def test_single_attempt_does_not_run_again_after_the_views_rollback(
     database, name, start_export, log, options

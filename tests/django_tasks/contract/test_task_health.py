@@ -66,8 +66,7 @@ def problems(cause):
     return [problem for problem in found if problem.cause is cause]
 
 
-@pytest.mark.slow
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 def test_a_failing_queue_outlasts_its_worker_and_ends_with_successes(
     every_store, name, worker, one_attempt
 ):
@@ -105,8 +104,6 @@ def test_a_process_without_heartbeats_reports_until_the_queue_is_purged(
     assert not problems(Cause.QUEUE_FAILING)
 
 
-@pytest.mark.slow
-@pytest.mark.core(1)
 def test_a_few_tasks_with_a_distant_retry_are_named_until_they_are_cancelled(
     database, name, worker, settings
 ):
@@ -140,8 +137,6 @@ def test_a_reject_is_neither_done_nor_failed(database, name):
     assert history.periods == []
 
 
-@pytest.mark.slow
-@pytest.mark.core(1)
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_only_a_skip_of_the_task_itself_is_not_done(database, name, worker, pool):
     worker(database, pool=pool)
@@ -158,7 +153,6 @@ def test_only_a_skip_of_the_task_itself_is_not_done(database, name, worker, pool
     until(lambda: reported() == {tasks[0].module_path: (1, 0), tasks[1].module_path: (0, 1)})
 
 
-@pytest.mark.slow
 def test_a_thread_that_outlives_its_timeout_is_named(database, name, worker, monkeypatch):
     monkeypatch.setattr(stall_rules, "OVERRUN_S", 0)
     task_bodies.endless.using(queue_name=name).enqueue()
@@ -169,7 +163,6 @@ def test_a_thread_that_outlives_its_timeout_is_named(database, name, worker, mon
     assert str(problem.title).endswith(f"its timeout: {task_bodies.endless.module_path}")
 
 
-@pytest.mark.slow
 def test_a_worker_without_a_free_thread_reports_its_task(database, name, worker, monkeypatch):
     monkeypatch.setattr(activity_module, "BUSY_S", 0)
     task_bodies.endless.using(queue_name=name).enqueue()
@@ -180,8 +173,7 @@ def test_a_worker_without_a_free_thread_reports_its_task(database, name, worker,
     assert (busy.task, busy.threads) == (task_bodies.endless.module_path, 1)
 
 
-@pytest.mark.slow
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", ["processes", "threads"])
 def test_only_a_change_of_done_is_progress(database, name, worker, monkeypatch, pool):
     monkeypatch.setattr(activity_module, "BUSY_S", 0)
@@ -200,7 +192,6 @@ def test_only_a_change_of_done_is_progress(database, name, worker, monkeypatch, 
     assert [history.advanced_ms is not None for history in histories] == [True, True]
 
 
-@pytest.mark.slow
 def test_the_workers_page_counts_running_tasks(database, name, worker):
     for _ in range(2):
         task_bodies.endless.using(queue_name=name).enqueue()
@@ -224,6 +215,7 @@ def test_a_schedule_is_overdue_unless_it_is_retired(anywhere, nightly):
     assert not problems(Cause.SCHEDULE_OVERDUE)
 
 
+@pytest.mark.cases(ci=1)
 def test_a_schedule_has_failed_until_a_success_or_a_pause(anywhere, name, nightly):
     status.run_now(nightly.module_path)
     attempt_next(anywhere, name)

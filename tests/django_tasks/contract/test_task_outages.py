@@ -87,7 +87,7 @@ async def areport(path):
         group.create_task(asyncio.to_thread(report.func, path))
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_outage_of_one_database_stops_no_other_task(
     database, name, proxy, worker, tmp_path, monkeypatch, pool
@@ -119,11 +119,11 @@ def wrapping(path):
         raise LookupError from None
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("kind", "pool", "options"),
     [
-        pytest.param(report, "threads", {}, marks=pytest.mark.core),
+        (report, "threads", {}),
         (areport, "processes", {}),
         (wrapping, "threads", {}),
         (report, "threads", {"max_attempts": 1}),
@@ -150,7 +150,7 @@ def test_outage_fails_only_the_tasks_that_meet_it(
     assert len(Path(log).read_text().split()) == len(backlog)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_silent_database_times_out_only_one_task(
     database, name, proxy, worker, tmp_path, monkeypatch, pool
@@ -167,7 +167,6 @@ def test_silent_database_times_out_only_one_task(
     assert Path(log).read_text().split() == ["called"]
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     ("options", "attempts"),
     [
@@ -184,7 +183,7 @@ def test_outage_repeats_only_a_task_that_may_repeat(run, proxy, options, attempt
     assert (result.is_finished, result.attempts) == (bool(attempts), attempts)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("commits", "status"), [(True, "SUCCESSFUL"), (False, "FAILED")])
 def test_single_attempt_in_doubt_waits_for_its_outcome(
     database, name, run, proxy, monkeypatch, commits, status
@@ -207,7 +206,6 @@ def test_single_attempt_in_doubt_waits_for_its_outcome(
     assert (summary(result)[:2], bodies) == ([status, 1], [transfer])
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("atomic", [None, "default"])
 def test_task_does_not_wait_for_a_database_that_it_never_used(run, proxy, settings, caplog, atomic):
     def lose_connection():
@@ -228,7 +226,6 @@ BLOCKS = {
 }
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("block", BLOCKS)
 @pytest.mark.parametrize("checks_again", [False, True])
 def test_unknown_outcome_uses_an_attempt_even_in_an_outage(run, proxy, block, checks_again):
@@ -248,7 +245,6 @@ def test_unknown_outcome_uses_an_attempt_even_in_an_outage(run, proxy, block, ch
     assert (result.status, result.attempts, bank.counts()["transfer"]) == ("READY", 1, 1)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("block", BLOCKS)
 def test_outage_that_commits_nothing_uses_no_attempt(run, proxy, block, caplog):
     def transfer():
@@ -263,7 +259,6 @@ def test_outage_that_commits_nothing_uses_no_attempt(run, proxy, block, caplog):
     assert f"outage of database {BANK!r}" in caplog.text
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(("writes_both", "attempts"), [(False, 1), (True, 0)])
 def test_outage_at_the_end_of_a_block(run, proxy, writes_both, attempts):
     """A reader's failure follows the commit. A second writer's failure prevents it."""
@@ -286,7 +281,6 @@ def test_outage_at_the_end_of_a_block(run, proxy, writes_both, attempts):
     assert Group.objects.filter(name="paid").exists() != writes_both
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(("is_down", "status"), [(False, "SUCCESSFUL"), (True, "READY")])
 def test_atomic_task_asks_its_inbox_after_a_lost_reply(run, proxy, is_down, status):
     def transfer():
@@ -315,7 +309,7 @@ def test_atomic_task_that_idles_for_too_long_uses_an_attempt(run, proxy):
     assert summary(run(charge, atomic=BANK))[:2] == ["READY", 1]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("is_back", "attempts"), [(False, 0), (True, 1)])
 def test_another_store_is_probed_too(run, own_redis, settings, is_back, attempts):
     stores = settings.COORDINATION["STORES"] | {

@@ -18,7 +18,10 @@ from tests.support.logged_errors import logged_errors
 from tests.support.queues.consumption import one
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 POOLS = ["threads", "processes"]
 
@@ -95,7 +98,7 @@ def test_success_of_an_own_last_attempt_is_saved_before_its_ack(database, name):
     assert summary(result) == ["SUCCESSFUL", 1]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=2)
 @pytest.mark.parametrize(
     ("task", "queue_limit", "runs"),
     [
@@ -119,7 +122,6 @@ def test_task_of_a_killed_worker_obeys_its_limit(
     until(lambda: every_store.queue(name).stats().dead == 1)
 
 
-@pytest.mark.slow
 def test_error_outside_retry_on_is_not_retried_if_its_worker_dies_before_the_nack(anywhere, name):
     q = anywhere.queue(name)
     result = enqueue(policy_tasks.choosy, name)
@@ -133,7 +135,7 @@ def test_error_outside_retry_on_is_not_retried_if_its_worker_dies_before_the_nac
     assert q.stats().dead == 1
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_task_that_had_not_started_keeps_its_last_attempt(anywhere, name, worker):
     q = anywhere.queue(name)
     q.redeclare(visibility=1)
@@ -145,7 +147,6 @@ def test_task_that_had_not_started_keeps_its_last_attempt(anywhere, name, worker
     assert summary(finished(result)) == ["SUCCESSFUL", 1]
 
 
-@pytest.mark.slow
 def test_crashed_child_is_retried_up_to_the_own_limit(database, name, worker):
     database.queue(name).redeclare(max_attempts=1)
     result = enqueue(policy_tasks.deadly_twice, name)
@@ -154,7 +155,6 @@ def test_crashed_child_is_retried_up_to_the_own_limit(database, name, worker):
     assert summary(finished(result)) == ["FAILED", 2, HandlerCrashed, HandlerCrashed]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("pool", POOLS)
 def test_own_timeout_applies_in_a_queue_without_one(database, name, worker, pool):
     result = enqueue(policy_tasks.overrunning, name, 600)
@@ -163,7 +163,6 @@ def test_own_timeout_applies_in_a_queue_without_one(database, name, worker, pool
     assert summary(finished(result)) == ["FAILED", 1, HandlerTimeout]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("pool", POOLS)
 def test_own_timeout_replaces_a_shorter_one(database, name, worker, pool):
     result = enqueue(policy_tasks.lengthy, name, 1)
@@ -172,7 +171,6 @@ def test_own_timeout_replaces_a_shorter_one(database, name, worker, pool):
     assert summary(finished(result)) == ["SUCCESSFUL", 1]
 
 
-@pytest.mark.slow
 def test_worker_prefers_the_retry_on_of_its_queue(database, name, worker):
     by_queue = {name: {"RETRY_ON": [KeyError], "MAX_ATTEMPTS": 2, "BACKOFF": 0.01}}
     database.options = database.options | {"RETRY_ON": [], "QUEUES": by_queue}
@@ -181,7 +179,7 @@ def test_worker_prefers_the_retry_on_of_its_queue(database, name, worker):
     assert summary(finished(result)) == ["FAILED", 2, KeyError, KeyError]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", POOLS)
 def test_empty_retry_on_retries_a_killed_task_and_nothing_else(database, name, worker, pool):
     database.options = database.options | {"RETRY_ON": []}

@@ -15,7 +15,10 @@ from coordination.django_tasks.tables import TaskRow
 from tests.support.databases import ALIASES
 from tests.support.django_tasks.task_bodies import add
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.core]
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest="all"),
+]
 
 DAY = timedelta(days=1)
 OF_ATTEMPT = [
@@ -126,6 +129,7 @@ def check(write, event, using, *, is_superseded=False):
     return written
 
 
+@pytest.mark.cases(ci=1)
 def test_orm_follows_the_table(using):
     for event in TaskEvent:
         check(with_orm, event, using)

@@ -13,7 +13,7 @@ from coordination.django_tasks.options import NO_OPTIONS
 from coordination.django_tasks.policy import merge, policy_of
 from coordination.django_tasks.tables import TaskRow
 from coordination.django_tasks.task_handler import TaskHandler
-from coordination.exceptions import DecryptionFailed, HandlerTimeout
+from coordination.exceptions import DecryptionFailed, HandlerCrashed, HandlerTimeout
 from coordination.queues.client import acknowledgements
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.execution.attempt_runner import AttemptRunner
@@ -25,7 +25,10 @@ from tests.support.django_tasks.task_queues import attempt_next, finished, summa
 from tests.support.queues.consumption import one
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 
 @pytest.fixture
@@ -33,7 +36,27 @@ def log(tmp_path):
     return str(tmp_path / "calls")
 
 
-@pytest.mark.core
+@pytest.mark.guarantee(name="task-records")
+def test_worker_with_default_options_does_not_retry_a_task_that_raises(database, name, worker):
+    result = part.using(queue_name=name).enqueue("raise")
+    worker(database)
+
+    assert summary(finished(result)) == ["FAILED", 1, ValueError]
+    until(lambda: database.queue(name).stats().dead == 1)
+
+
+@pytest.mark.guarantee(name="task-records")
+def test_task_that_always_crashes_stops_after_five_attempts(database, name, worker, settings):
+    settings.COORDINATION = settings.COORDINATION | {"QUEUES": {"BACKOFF": 0.01}}
+    result = task_bodies.always_deadly.using(queue_name=name).enqueue()
+    worker(task_backends["default"], pool="processes")
+
+    assert summary(finished(result)) == ["FAILED", 5, *[HandlerCrashed] * 5]
+    until(lambda: database.queue(name).stats().dead == 1)
+
+
+@pytest.mark.guarantee(name="task-records")
+@pytest.mark.cases(quick="all")
 def test_error_is_final_and_reported_until_an_operator_retries(anywhere, name, declare, after):
     result = declare(on_failure=after.report).enqueue("raise")
     attempt_next(anywhere, name)
@@ -45,7 +68,7 @@ def test_error_is_final_and_reported_until_an_operator_retries(anywhere, name, d
     assert summary(result) == ["FAILED", 2, ValueError, ValueError]
 
 
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize(
     ("level", "options", "is_retried"),
     [
@@ -96,7 +119,6 @@ def test_log_names_the_line_to_add_once(database, name, caplog):
     assert caplog.text.count("@task_options(max_attempts=5)") == 1
 
 
-@pytest.mark.core
 def test_atomic_task_is_retried(database, name):
     result = part.using(queue_name=name).enqueue("raise")
     attempt_next(database, name, atomic="default")
@@ -128,7 +150,7 @@ def test_error_before_the_call_is_retried(database, name, monkeypatch):
     assert summary(result) == ["READY", 1, DecryptionFailed]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_timeout_is_final_but_a_crash_is_not(database, name, worker, pool):
     database.queue(name).redeclare(visibility=2)
@@ -157,7 +179,8 @@ def test_single_attempt_may_postpone_itself(database, name, log):
     assert summary(result) == ["SUCCESSFUL", 1]
 
 
-@pytest.mark.core
+@pytest.mark.guarantee(name="task-records")
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("scope", ["task", "queue"])
 def test_unsaved_success_is_not_repeated(database, name, declare, log, monkeypatch, scope):
     """The worker is shut down while the database of the results has an outage."""
@@ -181,7 +204,7 @@ def test_unsaved_success_is_not_repeated(database, name, declare, log, monkeypat
     assert summary(result) == ["FAILED", 1, results.WorkerVanished]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("options", [{"max_attempts": 1}, {}], ids=["single", "default"])
 def test_worker_that_lost_its_lease_does_not_repeat_a_failed_task(anywhere, name, declare, options):
     q = anywhere.queue(name)
@@ -193,7 +216,6 @@ def test_worker_that_lost_its_lease_does_not_repeat_a_failed_task(anywhere, name
     assert summary(result) == ["FAILED", 1, ValueError]
 
 
-@pytest.mark.slow
 def test_worker_that_lost_its_lease_does_not_join_a_single_attempt(database, name, declare, worker):
     q = database.queue(name)
     q.redeclare(visibility=1)

@@ -43,7 +43,10 @@ from tests.support.transactions.block.writes import add, list_databases
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import pass_time, until
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest=1),
+]
 
 HELD = ["READY", 0]
 DONE = ["SUCCESSFUL", 1]
@@ -93,8 +96,8 @@ def rows(model, backend):
 
 
 @pytest.mark.guarantee(name="unique-tasks")
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("store", ["postgresql", "redis", "rabbitmq"])
-@pytest.mark.core
 def test_task_is_joined_until_it_starts_and_waits_for_its_callers(
     request, backend, store, name, index
 ):
@@ -133,6 +136,7 @@ def test_transaction_on_sqlite_joins_a_task_under_the_write_lock(
     assert index("a").id != first.id
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("kind", ["explicit_block", "listed_databases"])
 @pytest.mark.parametrize("store", ["postgresql", "redis"])
 @pytest.mark.usefixtures("ledgers")
@@ -158,9 +162,9 @@ def test_task_waits_for_every_database_of_its_caller(
 
 
 @pytest.mark.guarantee(name="unique-tasks")
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("aliases", [("default", "bank_a"), ("bank_a", "default")])
 @pytest.mark.usefixtures("ledgers")
-@pytest.mark.core
 def test_block_releases_the_task_only_with_its_last_commit(
     database, name, index, aliases, monkeypatch
 ):
@@ -245,6 +249,7 @@ def close_key(result):
 
 
 @pytest.mark.guarantee(name="unique-tasks")
+@pytest.mark.cases(quick=5)
 @pytest.mark.parametrize(
     "change",
     [
@@ -257,7 +262,6 @@ def close_key(result):
     ids=["cancelled", "cancelled_with_key", "started", "about_to_start", "closed"],
 )
 @pytest.mark.parametrize("in_block", [False, True])
-@pytest.mark.core(5)
 def test_task_that_has_changed_since_the_snapshot_is_not_joined(
     database, index, settings, change, in_block
 ):
@@ -274,7 +278,6 @@ def test_task_that_has_changed_since_the_snapshot_is_not_joined(
 
 
 @pytest.mark.parametrize(("level", "statements"), [(LEVELS[1], 4), (LEVELS[0], 2)])
-@pytest.mark.core
 def test_repeated_joins_write_nothing_and_use_no_transaction_ids(
     database, index, level, statements
 ):
@@ -455,7 +458,7 @@ def test_postponed_later_attempt_is_not_joined(database, name):
     assert waiting.enqueue("a").id != first.id
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("atomic", [False, True])
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_worker_restores_the_key_of_a_postponed_task(database, name, worker, pool, atomic):
@@ -619,7 +622,6 @@ def test_encrypted_key_does_not_confirm_a_guess(database, index, settings):
 @pytest.mark.parametrize(
     ("args", "error"), [((), TypeError), (({},), InvalidName), ((None,), TypeError)]
 )
-@pytest.mark.core
 def test_arguments_that_do_not_fit_the_key_enqueue_nothing(database, name, args, error):
     with pytest.raises(error, match=r"order:\{order\[id\]\}"):
         unique_tasks.ship.using(queue_name=name).enqueue(*args)
@@ -655,6 +657,7 @@ def test_worker_prunes_expired_keys(anywhere, name, index, monkeypatch):
     assert [key.pk for key in rows(TaskKey, anywhere)] == [waiting.id]
 
 
+@pytest.mark.cases(ci=1)
 def test_run_tasks_runs_a_unique_task_once_in_a_test_case(every_store, index):
     with as_test_case(*ALIASES), sandbox() as concord:
         for _ in range(2):
@@ -666,10 +669,9 @@ def test_run_tasks_runs_a_unique_task_once_in_a_test_case(every_store, index):
             assert [result.id for result in concord.run_tasks()] == [first.id]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("store", ["postgresql", "redis", "rabbitmq"])
-@pytest.mark.sample(3)
 def test_each_change_is_seen_by_the_task_that_its_caller_got(
     request, backend, store, index, worker, level
 ):

@@ -14,7 +14,7 @@ from tests.support.endless import cycle, doubled, endless, nested
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),
-    pytest.mark.sample(1, of="anywhere"),
+    pytest.mark.cases(ci=1, of="anywhere", oldest=1),
 ]
 
 UNBOUNDED = {"deep": lambda: nested(900), "cycle": cycle, "doubled": lambda: doubled(18)}

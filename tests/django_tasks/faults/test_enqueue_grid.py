@@ -56,7 +56,7 @@ class Cell:
         return self.ending == "commit" or context.step != "decided"  # which retries for ever
 
 
-CORE = [
+USUAL = [
     Cell("view"),
     Cell("async_view", store="redis", savepoint="atomic", ending="rollback"),
     Cell("test_case", store="redis"),
@@ -69,7 +69,7 @@ CORE = [
 def all_cells():
     """Cover each context at each level, direct and pooled, and with a rollback."""
     chance = random.Random(1)
-    cells = set(CORE)
+    cells = set(USUAL)
     for name, level in product(FACTORS["name"], FACTORS["level"]):
         variants = [Cell(name, level, *rest) for rest in product(*list(FACTORS.values())[2:])]
         possible = [cell for cell in variants if cell.is_possible]
@@ -84,13 +84,15 @@ def all_cells():
 
 
 CASES = [
-    pytest.param(cell, id=str(cell), marks=[pytest.mark.core] if cell in CORE else [])
+    pytest.param(
+        cell, id=str(cell), marks=[pytest.mark.cases(quick="all")] if cell in USUAL else []
+    )
     for cell in all_cells()
 ]
 
 
 @pytest.mark.guarantee(name="unique-tasks")
-@pytest.mark.sample(30)
+@pytest.mark.cases(ci=30)
 @pytest.mark.parametrize("cell", CASES)
 def test_tasks_follow_the_callers_transaction(cell, contexts, default_level, settings, tmp_path):
     context = cell.context

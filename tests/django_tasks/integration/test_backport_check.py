@@ -7,7 +7,8 @@ import pytest
 
 from tests.support.supervisor.projects import ROOT, UserProject
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.cases(oldest="all")
+
 
 SETTINGS = """
 INSTALLED_APPS += ["django_tasks", "library"]

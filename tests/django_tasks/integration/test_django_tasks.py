@@ -40,7 +40,10 @@ from tests.support.django_tasks.task_queues import (
 )
 from tests.support.queues.consumption import one
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest="all"),
+]
 
 READY, RUNNING = TaskResultStatus.READY, TaskResultStatus.RUNNING
 FAILED, SUCCESSFUL = TaskResultStatus.FAILED, TaskResultStatus.SUCCESSFUL
@@ -159,7 +162,6 @@ def test_unrunnable_task_is_rejected_before_enqueueing(database: QueueBackend, n
     assert not TaskRow.objects.exists()
 
 
-@pytest.mark.slow
 def test_task_that_cannot_be_imported_for_long_uses_attempts(
     database: QueueBackend, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -39,7 +39,6 @@ def lose_reply_after(monkeypatch, function, meanwhile):
     interrupt_once(monkeypatch, function, after=lose_reply)
 
 
-@pytest.mark.core
 def test_retry_does_not_repeat_a_task_that_has_finished_meanwhile(database, q, add, monkeypatch):
     lose_reply_after(monkeypatch, ENQUEUE, lambda: run_all_tasks(database, q))
     result = add.enqueue(1)

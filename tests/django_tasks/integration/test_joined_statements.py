@@ -92,8 +92,6 @@ def state(result):
     return result.status, result.attempts
 
 
-@pytest.mark.slow
-@pytest.mark.core
 def test_results_take_no_statement_of_their_own(q, add, statements):
     enqueued = [add.enqueue(number) for number in range(20)]
     statements.clear()
@@ -106,7 +104,7 @@ def test_results_take_no_statement_of_their_own(q, add, statements):
         assert result.enqueued_at <= result.started_at <= result.finished_at
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("function", "moment", "status", "attempts"),
     [
@@ -226,7 +224,7 @@ def test_heartbeats_and_pruning_use_no_connection_of_django(q, add, django_asser
     assert TaskRow.objects.get().pk == running.delivery.id
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("heartbeat", ["none", "at once", "late"])
 def test_crash_leaves_no_error_on_a_task_that_was_only_prefetched(q, add, heartbeat):
     q.redeclare(visibility=0.2)

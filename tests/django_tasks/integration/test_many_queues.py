@@ -44,8 +44,6 @@ def consuming(backend, names):
     assert [each.exception() for each in running] == [None] * len(names)
 
 
-@pytest.mark.core
-@pytest.mark.slow
 def test_fifty_busy_queues_drain_without_an_error(database, names, caplog):
     for each in names:
         enqueue_many(task_bodies.add.using(queue_name=each), [(1,)] * 40)
@@ -57,7 +55,6 @@ def test_fifty_busy_queues_drain_without_an_error(database, names, caplog):
     assert Counter(map(len, TaskRow.objects.values_list("workers", flat=True))) == {1: 2_000}
 
 
-@pytest.mark.slow
 def test_idle_queues_share_their_polls(database, names, statements, monkeypatch):
     store, polls = database.queue(names[0]).store, []
     reserve = store.reserve
@@ -72,7 +69,6 @@ def test_idle_queues_share_their_polls(database, names, statements, monkeypatch)
         assert finished(task_bodies.add.using(queue_name=names[7]).enqueue(1, 2)).return_value == 3
 
 
-@pytest.mark.core
 def test_poll_of_an_empty_queue_leaves_the_others_messages_durable(database, names):
     first, empty = (database.queue(each) for each in names[:2])
     first.publish("hello")

@@ -104,7 +104,6 @@ def test_an_unclaimed_task_is_a_dead_letter_that_can_be_accepted(become):
     assert runs_next_task("prod*")
 
 
-@pytest.mark.slow
 def test_another_projects_worker_uses_no_attempt_at_first(become, monkeypatch):
     monkeypatch.setattr(attempt_rules, "OTHER_WORKER_WAIT_S", 600)
     become("production").queue("default").redeclare(max_attempts=1)
@@ -115,7 +114,6 @@ def test_another_projects_worker_uses_no_attempt_at_first(become, monkeypatch):
     assert runs_next_task()
 
 
-@pytest.mark.slow
 def test_another_projects_backlog_does_not_starve_an_own_task(become, monkeypatch):
     monkeypatch.setattr(task_handler, "other_worker_delay_ms", lambda overdue_s: 1)
     monkeypatch.setattr(RetryPace, "SPACING_S", 30)

@@ -66,7 +66,6 @@ def test_queue_adds_to_the_limits_of_children_or_drops_them(settings):
     assert worker_options(backend, "letters") == ConsumerOptions()
 
 
-@pytest.mark.slow
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_worker_refuses_a_flag_that_selects_threads_under_a_limit_of_children(settings):
     settings.TASKS = {"default": entry(**LIMITED)}

@@ -51,7 +51,6 @@ def kind_and_pid(heard: LastHeartbeat) -> tuple[ProcessKind, int]:
     return heard.report.kind, heard.report.pid
 
 
-@pytest.mark.slow
 def test_runs_tasks_of_all_queues_and_finishes_them_on_shutdown(
     process_environment: dict[str, str],
 ) -> None:
@@ -74,7 +73,6 @@ def test_runs_tasks_of_all_queues_and_finishes_them_on_shutdown(
     assert [result.return_value for result in begun] == ["one", "two"]
 
 
-@pytest.mark.slow
 def test_concord_run_puts_a_long_task_back_before_its_drain_ends(process_environment, tmp_path):
     log = str(tmp_path / "export.log")
     result = exporting.enqueue(log)

@@ -15,7 +15,10 @@ from tests.support.django_tasks import task_bodies
 from tests.support.logged_errors import logged_errors
 from tests.support.queues.consumption import one
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest="all"),
+]
 
 
 @pytest.fixture

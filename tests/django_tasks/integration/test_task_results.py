@@ -131,7 +131,6 @@ def away(redis_queues: str, backend: Backend) -> Iterator[QueueBackend]:
         del connections[alias], connections.settings[alias]
 
 
-@pytest.mark.slow
 def test_task_survives_a_database_outage(away: QueueBackend, name: str) -> None:
     result, q = task_bodies.add.using(queue_name=name).enqueue(1), away.queue(name)
     TaskHandler(ResultMaintainer("away"))(HandlerAttempt(one(q)))

@@ -20,7 +20,10 @@ from tests.support.databases import ALIASES
 from tests.support.django_tasks.task_bodies import echo
 from tests.support.django_tasks.task_queues import run_all_tasks
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(oldest="all"),
+]
 
 VALUES = [
     -(2**63),
@@ -35,7 +38,6 @@ VALUES = [
 ]
 
 
-@pytest.mark.slow
 def test_arguments_and_results_arrive_unchanged(anywhere, name):
     task = echo.using(queue_name=name)
     enqueued = [(task.enqueue(value), task.enqueue(value=value)) for value in VALUES]

@@ -108,7 +108,6 @@ def dispatched(backend, name, *values):
     return handler, attempts
 
 
-@pytest.mark.core
 def test_large_results_travel_with_the_acks(database, name, django_assert_num_queries):
     values = ['"é\\' * 10_000, [{"id": number, "price": 0.5} for number in range(500)], None]
     handler, attempts = dispatched(database, name, *values)
@@ -123,7 +122,6 @@ def test_large_results_travel_with_the_acks(database, name, django_assert_num_qu
     assert [handler.ack_bytes(each) > 10_000 for each in attempts] == [True, True, False]
 
 
-@pytest.mark.core
 def test_threads_share_the_statement_before_task_finished(database, name, heard, monkeypatch):
     handler, (first, *others) = dispatched(database, name, *range(6))
     saves, batches = handler._maintainer.saves, []
@@ -146,7 +144,6 @@ def test_threads_share_the_statement_before_task_finished(database, name, heard,
     assert sorted(heard) == sorted(TaskRow.objects.values_list("id", "value"))
 
 
-@pytest.mark.core
 def test_task_finished_is_sent_once_after_a_lost_reply_and_a_second_success(
     database, name, heard, monkeypatch
 ):
@@ -164,8 +161,7 @@ def test_task_finished_is_sent_once_after_a_lost_reply_and_a_second_success(
     assert heard == [(attempt.delivery.id, 7)]
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_atomic_task_that_is_killed_after_its_commit_keeps_its_effect_and_value(
     anywhere, name, worker, pool
@@ -180,7 +176,7 @@ def test_atomic_task_that_is_killed_after_its_commit_keeps_its_effect_and_value(
     assert [each.name for each in Group.objects.filter(name__startswith=name)] == [f"{name} 1"]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_task_fails_at_its_timeout(database, name, worker, pool):
     database.queue(name).redeclare(max_attempts=1)
@@ -193,7 +189,7 @@ def test_task_fails_at_its_timeout(database, name, worker, pool):
     assert agent.wait() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_recording_a_failure_does_not_count_towards_the_timeout(database, name, worker, pool):
     def report_slowly(**_):

@@ -1,9 +1,6 @@
 """Task results and schedules in MySQL, with the queue in Redis."""
 
-import pytest
 
-
-@pytest.mark.slow
 def test_task_is_scheduled_cancelled_retried_and_discarded(run_on_mysql):
     errors = run_on_mysql(
         "tests.support.django_tasks.on_mysql",
@@ -14,7 +11,6 @@ def test_task_is_scheduled_cancelled_retried_and_discarded(run_on_mysql):
     assert errors == ["TaskCancelled", "TaskDiscarded"]
 
 
-@pytest.mark.slow
 def test_unique_task_is_joined_only_outside_a_transaction(run_on_mysql):
     facts = run_on_mysql(
         "tests.support.django_tasks.unique_tasks",
@@ -25,7 +21,6 @@ def test_unique_task_is_joined_only_outside_a_transaction(run_on_mysql):
     assert facts == [1, True, [[], ["a1"]]]
 
 
-@pytest.mark.slow
 def test_follow_ups_are_enqueued_once(run_on_mysql):
     follow_ups = run_on_mysql(
         "tests.support.django_tasks.follow_ups_on_mysql",
@@ -36,7 +31,6 @@ def test_follow_ups_are_enqueued_once(run_on_mysql):
     assert follow_ups == ["ValueError", "TaskExpired", {"succeeded": 1, "failed": 2}, "ValueError"]
 
 
-@pytest.mark.slow
 def test_stop_in_a_transaction_frees_the_tasks_rows(run_on_mysql):
     endings = run_on_mysql(
         "tests.support.django_tasks.stops_on_mysql",

@@ -15,6 +15,8 @@ from coordination.queues.app_modules import TASK_MODULES
 from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.report_tasks import locked_report, report
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 MINUTE_US = 60_000_000
 ZONES = ["Europe/Berlin", "America/New_York", "America/Santiago", "Australia/Lord_Howe"]
 

@@ -11,6 +11,8 @@ import pytest
 import coordination
 from coordination.management.subcommands import subcommand_names
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGES = (
     "caches",
@@ -34,8 +36,7 @@ def entries(page):
     return {*headings, *(f"coordination.{name}" for name in errors)}
 
 
-@pytest.mark.core
-@pytest.mark.slow
+@pytest.mark.cases(quick="all")
 def test_references_match_the_code():
     command = [sys.executable, "-m", "docs.generator", "--check"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)

@@ -20,7 +20,6 @@ Invoice.objects.create(message_id="1", order=order)
 """
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_invoice_is_booked_once_after_kills_before_and_between_the_commits(tmp_path):
     (tmp_path / "killable_settings.py").write_text(SETTINGS)

@@ -145,7 +145,6 @@ def assert_consistent(site, report):
     assert report[-2:] == [f"tea sold: {sold['tea']}", f"teapot sold: {sold['teapot']}"]
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_orders_stay_consistent_when_a_worker_is_killed_on_each_side(site):
     with ExitStack() as stack:
@@ -185,7 +184,6 @@ def test_orders_stay_consistent_when_a_worker_is_killed_on_each_side(site):
     assert supervisor.returncode == 0
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_aborted_order_is_refunded_after_a_lost_reply_or_a_late_request(site):
     payments = site.payments
@@ -206,7 +204,6 @@ def test_aborted_order_is_refunded_after_a_lost_reply_or_a_late_request(site):
     assert_charges_are_recorded(site)
 
 
-@pytest.mark.slow
 def test_declared_consumer_creates_the_invoice(site):
     place(site, "ada 2 tea")
     site.shop._options["env"]["PYTHONPATH"] = str(ROOT)

@@ -14,10 +14,7 @@ from examples.bank.statistics import LoadResult, LoadSample
 from examples.bank.totals import settled_total
 from examples.bank.transaction_mix import choose
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.django_db(databases=["default", *ALIASES], transaction=True),
-]
+pytestmark = pytest.mark.django_db(databases=["default", *ALIASES], transaction=True)
 
 ACCOUNTS = 20
 
@@ -102,6 +99,7 @@ def test_a_stopped_load_keeps_its_statistics():
     assert first.seconds > 0
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     "wrong",
     [{"rate": 0}, {"rate": float("nan")}, {"rate": -1}, {"threads": 0}, {"accounts": 1}],

@@ -2,8 +2,6 @@
 
 from typing import Any
 
-import pytest
-
 from coordination import counter
 from coordination.locks.core.types import ResourceKind
 from coordination.locks.stores.backends import lock_store
@@ -11,8 +9,6 @@ from examples.bank.demo.clerks import Clerks
 from examples.bank.demo.counters import MAX_CUSTOMERS
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.slow
 
 
 def kinds(own: OwnRedis) -> set[str]:

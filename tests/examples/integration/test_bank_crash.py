@@ -64,8 +64,7 @@ def final_text(client):
     return client.get(URL).text
 
 
-@pytest.mark.slow
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("when", "at_kill", "at_end", "text"),
     [
@@ -99,7 +98,6 @@ def test_click_before_the_accounts_are_open_says_so(admin_client):
     assert "not open yet" in final_text(admin_client)
 
 
-@pytest.mark.slow
 def test_process_that_exits_early_is_not_reported_as_killed(admin_client, monkeypatch):
     seed(2)
     monkeypatch.setenv("DEMO_ATOMIC", "0")
@@ -129,7 +127,6 @@ def test_refused_requests_start_no_drill(client, admin_client, django_user_model
     assert views.queue_runner.latest is None
 
 
-@pytest.mark.slow
 def test_forgotten_stuck_lock_ends_by_itself(admin_client, own, monkeypatch):
     monkeypatch.setattr(stuck_lock, "TTL_S", 1)
     monkeypatch.setattr(stuck_lock, "HANG_S", 1)
@@ -140,8 +137,6 @@ def test_forgotten_stuck_lock_ends_by_itself(admin_client, own, monkeypatch):
     assert "rejected its stale" in admin_client.get(LOCK_URL).text
 
 
-@pytest.mark.slow
-@pytest.mark.core
 def test_stuck_lock_leads_to_the_admin_and_its_release_frees_the_next_job(admin_client, own):
     for _round in range(2):
         assert "Waiting for the observer" in admin_client.post(LOCK_URL).text
@@ -159,8 +154,6 @@ def test_stuck_lock_leads_to_the_admin_and_its_release_frees_the_next_job(admin_
         assert InterestRate.objects.using("bank_a").get().basis_points == 125
 
 
-@pytest.mark.slow
-@pytest.mark.core
 @pytest.mark.guarantee(name="celery-outbox")
 def test_lost_tasks_come_back_and_each_adds_one_point(
     admin_client, settings, monkeypatch, tmp_path

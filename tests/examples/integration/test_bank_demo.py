@@ -11,10 +11,7 @@ from examples.bank.databases import ALIASES
 from examples.bank.totals import settled_total, total
 from tests.support.examples.bank_worker import bank_worker, running
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.django_db(databases=["default", *ALIASES], transaction=True),
-]
+pytestmark = pytest.mark.django_db(databases=["default", *ALIASES], transaction=True)
 
 
 def wait_for_line(process: subprocess.Popen[str], part: str) -> str:

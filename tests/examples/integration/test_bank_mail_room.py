@@ -11,8 +11,6 @@ from tests.support.connections.own_redis import OwnRedis
 from tests.support.queues.consumption import balanced
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 def acked() -> int:
     totals = statements().stats().totals
@@ -45,6 +43,7 @@ def test_the_post_room_outlives_an_outage_of_its_store(own: OwnRedis) -> None:
     assert statements().stats().in_flight == 0
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("rate", "has_threads"), [(0, False), (1, True)])
 def test_rate_of_zero_starts_no_threads(own: OwnRedis, rate: int, has_threads: bool) -> None:
     room, before = MailRoom(rate), set(threading.enumerate())

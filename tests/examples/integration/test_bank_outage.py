@@ -17,10 +17,7 @@ from examples.bank.totals import settled_total
 from tests.support.examples.bank_worker import bank_worker
 from tests.support.management.sweep_loops import run_orphan_scans
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.django_db(databases=["default", *ALIASES], transaction=True),
-]
+pytestmark = pytest.mark.django_db(databases=["default", *ALIASES], transaction=True)
 
 
 @pytest.fixture

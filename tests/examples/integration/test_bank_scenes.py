@@ -8,10 +8,7 @@ from examples.bank.demo import scenes
 from examples.bank.models import InterestRate
 from tests.support.connections.own_redis import OwnRedis
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.django_db(transaction=True, databases=["default", *ALIASES]),
-]
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", *ALIASES])
 
 
 def test_deadlock_ends_with_a_victim_and_no_lock_held(own: OwnRedis, caplog) -> None:

@@ -49,7 +49,6 @@ def test_decline_in_the_second_database_rolls_back_the_first(bank):
     assert total() == before
 
 
-@pytest.mark.slow
 def test_load_mostly_uses_atomic_and_counts_declines_as_aborts(bank):
     samples = []
     with Load(rate=50, threads=1, accounts=4, on_sample=samples.append):

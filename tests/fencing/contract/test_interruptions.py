@@ -84,7 +84,6 @@ def test_a_cancelled_write_ends_before_its_caller_goes_on(model, write):
     assert model.objects.count() == 1
 
 
-@pytest.mark.core(1)
 def test_a_signal_right_after_begin_leaves_no_transaction_open(using):
     rows, interrupted = Account.objects.using(using).fenced(1), connections[using]
     rows.create()

@@ -121,6 +121,7 @@ def test_deferred_column_is_compared_from_when_it_is_loaded(using):
         row.save(token=NEW)
 
 
+@pytest.mark.cases(oldest="all")
 @pytest.mark.skipif(django.VERSION < (6, 1), reason="Django has no fetch modes")
 def test_deferred_column_is_compared_also_with_fetch_peers(using):
     rows, _ = create(using)

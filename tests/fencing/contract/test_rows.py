@@ -14,7 +14,8 @@ from coordination.fencing.client.cascade_deletes import cascading
 from coordination.models import UNFENCED
 from tests.support.guarded.models import Account, LooseAccount, Owner, Savings
 
-pytestmark = pytest.mark.core
+pytestmark = pytest.mark.cases(quick=1)
+
 
 Rows = Any
 

@@ -13,6 +13,8 @@ from coordination.exceptions import ConflictError, InvalidArgument, StaleToken
 from coordination.models import UNFENCED
 from tests.support.guarded.models import Account, Savings, SmallAccount, Vault
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 
 def made(using: str, token: Any = 5, **values: Any) -> Account:
     account = Account(balance=10, **values)

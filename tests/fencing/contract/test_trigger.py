@@ -10,8 +10,6 @@ from coordination.fencing.operations import FenceTrigger
 from tests.support.guarded.models import Account, Savings, Vault
 from tests.support.guarded.triggers import fenced, state
 
-pytestmark = pytest.mark.core
-
 TABLES = {"Account": "guarded_account", "Savings": "guarded_account", "Vault": "guarded_vault"}
 
 

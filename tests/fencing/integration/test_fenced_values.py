@@ -228,7 +228,6 @@ def _near(name: str, other: str) -> bool:
     return _shard(name) == _shard(other)
 
 
-@pytest.mark.slow
 def test_a_write_whose_reply_was_lost_is_not_written_twice(own: OwnRedis) -> None:
     call = FencedWriteId(id="call", result_ttl_ms=10_000)
     fenced_value("other").set("x", token=1)  # loads the script, so the dropped reply is the write's
@@ -277,7 +276,7 @@ def test_concurrent_writers_never_lower_the_token(own: OwnRedis) -> None:
     assert order == sorted(order)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.alone
 @pytest.mark.parametrize("verb", ["read", "set", "delete"])
 def test_a_frozen_server_is_an_error_within_the_deadline(own: OwnRedis, verb: str) -> None:

@@ -148,7 +148,6 @@ def test_write_rejected_by_the_trigger_is_recorded() -> None:
     assert refused() == [told]
 
 
-@pytest.mark.slow
 def test_stale_write_is_recorded_before_the_process_exits() -> None:
     """The process pauses past its lease, and has only its token number."""
     held_now, go_on = os.pipe(), os.pipe()

@@ -175,7 +175,6 @@ def test_store_that_was_seen_empty_can_be_removed(deploy, redis):
     assert deploy() == {}
 
 
-@pytest.mark.slow
 def test_first_run_finds_a_removed_store_in_the_observers_records(configure, deploy, redis):
     configure(database=DATABASE, redis=redis)
     fill(using="redis")
@@ -234,7 +233,6 @@ def test_command_acknowledges_one_move(deploy, redis, capsys):
     assert deploy(database=DATABASE, redis=redis) == {"redis": EVERYTHING}
 
 
-@pytest.mark.slow
 def test_page_acknowledges_only_with_the_permission(deploy, redis):
     deploy(redis=redis)
     deploy()

@@ -3,8 +3,6 @@
 import os
 import secrets
 
-import pytest
-
 from tests.support.supervisor.projects import UserProject
 
 FILL = """
@@ -18,7 +16,6 @@ os._exit(0)
 """
 
 
-@pytest.mark.slow
 def test_migrate_and_doctor_report_until_the_move_is_acknowledged(tmp_path):
     project = UserProject(tmp_path)
     assert "W183" not in project.manage("migrate").stderr

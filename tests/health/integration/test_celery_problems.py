@@ -147,7 +147,6 @@ def test_another_services_queue_is_in_order_while_it_drains():
     assert problems() == {}
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     ("ago_s", "sends", "due_in_s", "error", "is_stalled"),
     [

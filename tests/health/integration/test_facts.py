@@ -177,7 +177,6 @@ def test_unflushed_changes_are_unknown_while_their_cache_is_not_sampled(alias, u
     assert (health.problems, health.unknown) == ((), unknown)
 
 
-@pytest.mark.slow
 def test_the_observer_lags_only_with_more_than_one_batch_of_old_events():
     def add_events(versions):
         Event.objects.bulk_create(
@@ -195,7 +194,6 @@ def test_the_observer_lags_only_with_more_than_one_batch_of_old_events():
     assert set(problems()) == {Cause.OBSERVER_LAGGING}
 
 
-@pytest.mark.slow
 def test_a_frozen_store_is_reported_until_it_responds(settings, own_redis):
     store = {"BACKEND": "redis", "LOCATION": own_redis.url}
     configure(
@@ -277,7 +275,6 @@ def test_rabbitmq_and_zookeeper_respond_to_the_pings(settings, rabbitmq_url, zoo
     assert checks["rabbit"].run() is checks[zookeeper_store].run() is None
 
 
-@pytest.mark.slow
 def test_many_violations_of_one_guarantee_do_not_hide_another():
     Violation.objects.bulk_create(
         Violation(verdict="atomicity", gid=f"g{each}", kind="mixed") for each in range(ROWS_MAX + 1)
@@ -364,8 +361,7 @@ def break_disk(server):
         until(lambda: client.info()["rdb_last_bgsave_status"] == "err", "a failed save")
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("mailbox", ["redis", "other"])
 @pytest.mark.parametrize("fault", [fill, demote, break_disk])
 def test_a_redis_store_that_rejects_writes_is_reported(settings, own_redis, fault, mailbox):

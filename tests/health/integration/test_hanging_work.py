@@ -21,7 +21,7 @@ from tests.support.health import all_processes_running
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
 
-pytestmark = [*WITH_LEDGERS, pytest.mark.slow]
+pytestmark = WITH_LEDGERS
 
 UPDATE = "UPDATE ledger SET amount = 0"
 ADVISORY = "SELECT pg_advisory_lock(7)"
@@ -50,7 +50,7 @@ def start_waiting(stack, statements):
         until(lambda count=count: waiting_count() == count)
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("held", "waiting"),
     [
@@ -77,6 +77,7 @@ def test_the_problem_has_the_statement_that_ends_the_blocker(stack, held, waitin
     until(lambda: waiting_count() == 0)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("held", "waiting"),
     [

@@ -110,7 +110,6 @@ def test_an_audit_log_that_is_closed_to_changes_lacks_no_grant():
         assert problems() == {}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("using", ["default", "bank_a"])
 def test_a_database_that_becomes_read_only(monkeypatch, using):
     monkeypatch.setattr("coordination.health.reachability.CONFIRM_S", 0)
@@ -125,8 +124,6 @@ def test_a_database_that_becomes_read_only(monkeypatch, using):
     assert problems() == {}
 
 
-@pytest.mark.slow
-@pytest.mark.core(1)
 @pytest.mark.parametrize("evidence", ["commit", "decorator", "incident", None])
 def test_an_unnamed_database_is_down_only_if_blocks_need_it(monkeypatch, evidence):
     monkeypatch.setattr(server_checks, "project_participants", list)
@@ -153,7 +150,6 @@ def test_an_unnamed_database_is_down_only_if_blocks_need_it(monkeypatch, evidenc
     assert problems() == {}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_written", [True, False])
 def test_an_incident_remembers_whether_blocks_write_to_the_database(monkeypatch, is_written):
     monkeypatch.setattr("coordination.health.reachability.CONFIRM_S", 0)
@@ -178,7 +174,6 @@ def test_an_incident_remembers_whether_blocks_write_to_the_database(monkeypatch,
     assert recorded == ([True] if is_written else [])
 
 
-@pytest.mark.slow
 def test_the_session_that_blocks_concord_is_named(monkeypatch):
     monkeypatch.setattr(thresholds, "BLOCKED_MS", 50)
     pool = PostgreSQLPool("bank_a", store="bank_a")
@@ -207,7 +202,7 @@ def use_store(settings, server):
     }
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     "command",
     [
@@ -226,7 +221,6 @@ def test_a_redis_that_denies_the_work(settings, own_redis, command):
     assert [str(each.title) for each in problems().values()] == ["The store other rejects writes"]
 
 
-@pytest.mark.slow
 def test_the_redis_of_a_cache_is_probed(settings, own_redis):
     cache = settings.CACHES["default"] | {"LOCATION": own_redis.url}
     settings.CACHES = settings.CACHES | {"pages": cache}
@@ -241,7 +235,7 @@ def keys(**secrets):
     return {"KEYS": {k: base64.b64encode(v.encode() * 32).decode() for k, v in secrets.items()}}
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("later", "subject"),
     [
@@ -270,6 +264,7 @@ def test_values_under_a_missing_key(
     assert not subject or "concord.W181" in [each["id"] for each in report["messages"]]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("worker", "sender", "subject"),
     [
@@ -331,7 +326,6 @@ def decide(count, participant, vote, *, age_s, reason=""):
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("count", "vote"), [(3, None), (10, "no")])
 def test_worker_transactions_that_abort_beside_many_inline_commits(count, vote):
     decide(1, "bank.a.deposit", "yes", age_s=40)

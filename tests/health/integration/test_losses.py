@@ -127,7 +127,6 @@ def test_command_lists_and_acknowledges_as_json(capsys):
     assert (report["losses"], report["acknowledged"]) == ([], {"store": "redis", "id": loss["id"]})
 
 
-@pytest.mark.slow
 def test_pages_lead_to_the_acknowledgement():
     lose(5, "cache stock")
     incident = f"/incidents/{open_incidents()[0].id}/"

@@ -16,7 +16,6 @@ from tests.support.databases import switch_database
 from tests.support.hanging import hanging
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
 SNAPSHOT = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"
 WRITE = "BEGIN; SELECT pg_current_xact_id()"
 

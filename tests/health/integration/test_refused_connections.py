@@ -32,8 +32,6 @@ def outages():
     return [problem for problem in problems if problem.cause in SERVER_CAUSES]
 
 
-@pytest.mark.slow
-@pytest.mark.core(1)
 @pytest.mark.parametrize("alias", ["bank_a", "default"])
 def test_a_full_database(alias):
     alter = f'ALTER DATABASE "{connections[alias].settings_dict["NAME"]}" CONNECTION LIMIT'
@@ -50,7 +48,7 @@ def test_a_full_database(alias):
     until(lambda: not outages())
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("option", "value", "fix"),
     [("maxclients", 1, "maxclients"), ("requirepass", "new", "password")],

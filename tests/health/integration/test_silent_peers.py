@@ -17,7 +17,6 @@ from tests.support.http.peer_projects import begin, far_tables, taken, their_pro
 
 __all__ = ["far_tables"]
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.django_db(transaction=True, databases=ALIASES),
     pytest.mark.usefixtures("ours"),
 ]

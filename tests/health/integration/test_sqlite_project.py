@@ -4,8 +4,6 @@ import json
 import subprocess
 import sys
 
-import pytest
-
 PROJECT = """
 import datetime, json, sys
 import django
@@ -45,7 +43,6 @@ report()
 """
 
 
-@pytest.mark.slow
 def test_a_stalled_queue_an_old_outbox_row_and_a_read_only_file(tmp_path):
     command = [sys.executable, "-c", PROJECT, str(tmp_path / "db.sqlite3")]
 

@@ -34,7 +34,7 @@ def using(request):
     return connected_store(request)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=1, ci=1)
 def test_only_waits_that_time_out_are_counted_on_each_store(using):
     name = secrets.token_hex(6)
     kinds = {

@@ -155,7 +155,6 @@ def test_old_incidents_are_pruned_and_those_of_a_newer_version_left_open():
     assert open_causes() == ["of_the_future"]
 
 
-@pytest.mark.slow
 def test_the_sweeper_records_incidents_without_an_observer(servers, process_environment):
     Violation.objects.create(verdict="atomicity", gid="x", kind="mixed")
     stack = Stack(servers, process_environment)

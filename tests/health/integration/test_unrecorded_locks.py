@@ -16,7 +16,7 @@ from tests.support.databases import ALIASES, replaced_database
 from tests.support.health import all_processes_running
 from tests.support.scratch_databases import migrated_template
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
 @pytest.fixture(autouse=True)

@@ -55,7 +55,7 @@ def alarms(reports):
     return [second for second, status in reports if status != "ok"]
 
 
-@pytest.mark.sample(12)
+@pytest.mark.cases(quick=12, ci=12)
 @WORKERS
 @BACKOFFS
 @pytest.mark.parametrize(("per_s", "one_in"), [(1, 2), (1, 3), (1, 10), (1, 20), (20, 100)])

@@ -26,6 +26,7 @@ __all__ = ["routed_service", "started_service"]
 pytestmark = WITH_LEDGERS
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("at", "states"),
     [

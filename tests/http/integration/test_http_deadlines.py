@@ -24,7 +24,6 @@ def post(service, seconds):
     return http.post(service.url, b"", {}, until=clock.monotonic() + seconds)
 
 
-@pytest.mark.slow
 def test_silent_address_leaves_time_for_the_next(service, monkeypatch):
     with ExitStack() as stack:
         # A listener with a full backlog drops further connection requests.
@@ -55,7 +54,6 @@ def test_nothing_is_sent_after_the_deadline_of_the_enclosing_call(service):
     assert service.bodies == []
 
 
-@pytest.mark.slow
 def test_stalled_caller_gets_the_response(service, monkeypatch):
     begin = http.HTTPResponse.begin
 

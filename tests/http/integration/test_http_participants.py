@@ -50,6 +50,7 @@ pytestmark = WITH_LEDGERS
 GID = "bank-00000001-0000000000000001"
 
 
+@pytest.mark.cases(quick=1)
 def test_service_and_local_database_commit_together(service: ExampleServiceProcess) -> None:
     gid = move()
 
@@ -130,7 +131,6 @@ def test_auditor_reports_no_violation_for_http_branches(service: ExampleServiceP
     assert ledger.execute("default", "SELECT count(*) FROM concord_violation") == [(0,)]
 
 
-@pytest.mark.slow
 def test_dashboard_shows_an_http_branch_and_its_last_error(
     service: ExampleServiceProcess,
 ) -> None:
@@ -198,7 +198,6 @@ def kill_after_prepare(service: ExampleServiceProcess, monkeypatch: pytest.Monke
     monkeypatch.setattr(action_runner, "start_votes", kill_and_cast)
 
 
-@pytest.mark.slow
 def test_frozen_service_blocks_only_until_the_timeout(
     service: ExampleServiceProcess,
 ) -> None:

@@ -239,7 +239,6 @@ def _in_thread(call: Callable[[], int]) -> int:
 # Authentication and authorization
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",
     [
@@ -278,7 +277,6 @@ def test_request_for_another_callers_transaction_gets_403() -> None:
     assert ledger.prepared("bank_b") == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", ["test.http.unknown", "concord.counter.add", "concord.queue.publish", ""]
 )
@@ -327,7 +325,6 @@ def test_no_request_is_accepted_without_configured_callers() -> None:
 # Malformed requests
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "payload",
     [

@@ -30,7 +30,7 @@ from tests.support.transactions import broker, ledger
 
 __all__ = ["far_tables"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
 def sweep() -> None:
@@ -58,7 +58,6 @@ def state(gid: str) -> tuple[str | None, bool]:
     return row.outcome, row.ended_at is not None
 
 
-@pytest.mark.core
 def test_peer_branch_and_local_branch_commit_together(ours: None) -> None:
     gid = begin()
 
@@ -75,7 +74,6 @@ def test_peer_sends_its_own_after_commit_task(ours: None) -> None:
     assert [message.task for message in broker.messages("test.far")] == ["test.far.told"]
 
 
-@pytest.mark.core
 def test_no_from_the_peer_aborts_the_local_branch(ours: None) -> None:
     gid = begin(far_cents=-500)
     work_off()
@@ -153,7 +151,6 @@ def test_a_message_for_one_task_is_refused_by_another(ours: None) -> None:
     assert (amounts(), ledger.prepared("bank_b")) == ((100, 100), [])
 
 
-@pytest.mark.core
 def test_unsigned_message_is_rejected(ours: None) -> None:
     gid = begin()
     (message,) = taken("far.prepare")
@@ -208,7 +205,7 @@ def test_keys_can_be_rotated_without_downtime(ours: None) -> None:
     assert Branch.objects.get(transaction=gid, seq=2).vote == "yes"
 
 
-@pytest.mark.sample(4)
+@pytest.mark.cases(ci=4)
 @pytest.mark.parametrize(
     "changes",
     [

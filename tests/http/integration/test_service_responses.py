@@ -197,7 +197,7 @@ def test_truncated_response_is_rejected(service: Scripted) -> None:
         prepare(WORK)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.alone
 @pytest.mark.parametrize("remaining_ms", [300, 5_000])
 def test_slow_body_is_limited_by_the_call_timeout(service: Scripted, remaining_ms: int) -> None:

@@ -100,7 +100,6 @@ def test_both_projects_commit_or_neither_does(project: Project) -> None:
     assert (amounts(), ledger.prepared("bank_b")) == ((90, 110), [])
 
 
-@pytest.mark.slow
 def test_a_project_killed_between_prepare_and_commit_commits_when_it_is_back(
     project: Project, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -126,7 +125,6 @@ def test_a_project_killed_between_prepare_and_commit_commits_when_it_is_back(
     )
 
 
-@pytest.mark.slow
 def test_a_frozen_project_keeps_nothing_prepared_after_the_abort(project: Project) -> None:
     project.process.send_signal(signal.SIGSTOP)
     with called(project.url, pattern="test.b.*", timeout=0.3):
@@ -140,7 +138,6 @@ def test_a_frozen_project_keeps_nothing_prepared_after_the_abort(project: Projec
     assert (state(gid), amounts(), ledger.prepared("bank_b")) == (("aborted", True), (100, 100), [])
 
 
-@pytest.mark.slow
 def test_results_and_exception_classes_cross_http(project: Project) -> None:
     for protocol in ("2pc", "saga"):
         with distributed_transaction("export", protocol=protocol) as tx:

@@ -11,7 +11,7 @@ from django.db import InternalError, connection, transaction
 
 from coordination.kernel import sql_write_detection
 
-pytestmark = [pytest.mark.django_db, pytest.mark.core]
+pytestmark = pytest.mark.django_db
 
 STATEMENTS = 1500
 TRAPS = [

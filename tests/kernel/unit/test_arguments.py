@@ -27,13 +27,13 @@ values = st.recursive(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @given(st.dictionaries(text, values, max_size=5))
 def test_accepted_arguments_round_trip(arguments: dict[str, object]) -> None:
     assert json.loads(json_arguments(arguments, what="pay")) == arguments
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @given(st.dictionaries(text, values, max_size=5))
 def test_the_order_of_keys_does_not_change_the_text(arguments: dict[str, object]) -> None:
     backwards = dict(reversed(arguments.items()))

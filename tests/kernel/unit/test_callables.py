@@ -11,6 +11,8 @@ from coordination.caches.client.serialization import load_codec_class
 from coordination.exceptions import InvalidArgument
 from coordination.transactions.participants import registry
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 if TYPE_CHECKING:
     from coordination.transactions.participants.context import Context
 

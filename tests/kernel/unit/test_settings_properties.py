@@ -135,8 +135,7 @@ def test_the_valid_example_has_every_key():
     assert parse_settings(VALID).given == set(KEYS)
 
 
-@pytest.mark.sample(8)
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize("key", VALID)
 @seeded(60)
 @given(data=st.data(), value=TEXTS | UNUSUAL | json_values(TEXTS), as_key=st.booleans())

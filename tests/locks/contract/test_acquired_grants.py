@@ -42,7 +42,7 @@ def is_free(new, threads):
 
 
 @pytest.mark.guarantee(name="guarded-commit")
-@pytest.mark.core(4)
+@pytest.mark.cases(quick=4)
 def test_release_waits_for_the_commit(new, is_free):
     with atomic():
         new().acquire().release()
@@ -51,7 +51,6 @@ def test_release_waits_for_the_commit(new, is_free):
     assert is_free()
 
 
-@pytest.mark.core(2)
 def test_async_release_waits_for_the_commit(new, is_free):
     async def use():
         await (await new().aacquire()).arelease()
@@ -65,7 +64,7 @@ def test_async_release_waits_for_the_commit(new, is_free):
 
 
 @pytest.mark.guarantee(name="guarded-commit")
-@pytest.mark.core(4)
+@pytest.mark.cases(quick=4)
 def test_lost_grant_refuses_commits_until_its_release(new):
     grant = new().acquire()
     with pytest.raises(CommitRefused), atomic():
@@ -90,7 +89,7 @@ def test_loss_between_the_release_and_the_commit(made):
     assert rows() == []
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_ignored_error_of_the_release_does_not_let_the_transaction_commit(made):
     with pytest.raises(CommitRefused), atomic():
         grant = held(made().acquire())
@@ -118,7 +117,7 @@ def test_transaction_acquires_its_released_lock_again(new, is_free, wait):
     assert is_free()
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_released_shared_lock_becomes_exclusive(made):
     with atomic():
         held(made(shared=True).acquire()).release()
@@ -128,7 +127,7 @@ def test_released_shared_lock_becomes_exclusive(made):
     assert not made().info().holders
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_grant_outlasts_the_transaction_and_savepoint_that_acquired_it(made):
     with atomic():
         with suppress(ZeroDivisionError), atomic():
@@ -145,7 +144,7 @@ def test_grant_outlasts_the_transaction_and_savepoint_that_acquired_it(made):
     assert not made().info().holders
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_release_inside_a_with_statement_waits_too(made):
     with atomic():
         with made() as grant:
@@ -155,7 +154,7 @@ def test_release_inside_a_with_statement_waits_too(made):
     assert not made().info().holders
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize("is_async", [False, True])
 def test_transaction_that_releases_another_threads_grant_is_guarded(made, threads, is_async):
     grant = threads.submit(made().acquire).result()
@@ -167,7 +166,7 @@ def test_transaction_that_releases_another_threads_grant_is_guarded(made, thread
     assert rows() == []
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_cancelled_async_code_keeps_its_thread_from_committing(made, threads):
     contexts = []
 
@@ -186,7 +185,7 @@ def test_cancelled_async_code_keeps_its_thread_from_committing(made, threads):
         threads.submit(contexts[0].run, disconnected, write).result()
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_grant_from_a_thread_guards_its_async_caller(made):
     async def view():
         grant = await sync_to_async(made().acquire)()
@@ -197,7 +196,7 @@ def test_grant_from_a_thread_guards_its_async_caller(made):
         async_to_sync(view)()
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_opted_out_grant_only_waits_for_the_commit(made):
     with atomic():
         grant = held(made(guard_commits=False).acquire())
@@ -208,7 +207,7 @@ def test_opted_out_grant_only_waits_for_the_commit(made):
     assert rows() == ["row 1", "row 2"]
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_grants_that_are_gathered_guard_their_caller(new, name, using):
     async def view():
         grants = await asyncio.gather(new().aacquire(), lock(f"{name}:2", using=using).aacquire())
@@ -223,7 +222,7 @@ def test_grants_that_are_gathered_guard_their_caller(new, name, using):
     write()
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize("is_async", [False, True])
 def test_release_in_a_finally_clause_does_not_replace_the_refusal(new, is_async):
     def work():
@@ -265,7 +264,7 @@ def as_test(work):
     assert case.run().wasSuccessful()
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize("run", [as_request, lambda work: call.apply([work]).get(), as_test])
 def test_forgotten_grant_ends_with_its_request_task_or_test(made, run):
     grants = []
@@ -276,7 +275,7 @@ def test_forgotten_grant_ends_with_its_request_task_or_test(made, run):
     assert rows() == ["row"]
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize("run", [as_request, lambda work: call.apply([work]).get()])
 def test_grant_outlasts_a_request_or_task_inside_it(made, run):
     grant = held(made().acquire())
@@ -287,7 +286,7 @@ def test_grant_outlasts_a_request_or_task_inside_it(made, run):
         write()
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_new_grant_replaces_a_lost_one(made):
     first = held(made().acquire())
     lose(first)
@@ -300,7 +299,7 @@ def test_new_grant_replaces_a_lost_one(made):
     assert rows() == ["row 1", "row 2"]
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_context_does_not_keep_a_dropped_grant(made):
     reference = weakref.ref(made(renew=False).acquire())
 
@@ -308,7 +307,7 @@ def test_context_does_not_keep_a_dropped_grant(made):
     assert not guard_scopes.is_under_lock()
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_grants_that_other_threads_release_do_not_pile_up(name, using, threads):
     previous = lock(name, using=using).acquire()
     for number in range(20):
@@ -320,7 +319,7 @@ def test_grants_that_other_threads_release_do_not_pile_up(name, using, threads):
     previous.release()
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_forked_child_is_not_under_its_parents_grant(made):
     grant = held(made().acquire())
     assert succeeded(fork(lambda: write() is None))

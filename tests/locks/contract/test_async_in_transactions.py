@@ -14,7 +14,7 @@ from django.db.transaction import atomic
 from coordination import CommitRefused, LockLost, LockTimeout, lock, multilock, semaphore
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.cases(oldest=1)]
 
 
 def in_transaction(coroutine_function):
@@ -22,7 +22,7 @@ def in_transaction(coroutine_function):
         return async_to_sync(coroutine_function)()
 
 
-@pytest.mark.core(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.parametrize("kind", ["lock", "reentrant", "multilock", "semaphore"])
 def test_tasks_of_one_transaction_take_turns(kind, made, name, using):
     make = {
@@ -48,7 +48,7 @@ def test_tasks_of_one_transaction_take_turns(kind, made, name, using):
     assert make().acquire(wait=0)
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_tasks_of_one_transaction_use_all_permits(name, using):
     async def work(together):
         async with semaphore(name, 3, using=using, wait=60):
@@ -63,7 +63,7 @@ def test_tasks_of_one_transaction_use_all_permits(name, using):
     assert not semaphore(name, 3, using=using).info().holders
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_task_times_out_while_its_sibling_has_the_lock(made):
     async def try_briefly():
         async with made(wait=0.1):
@@ -79,7 +79,7 @@ def test_task_times_out_while_its_sibling_has_the_lock(made):
     assert not made().info().holders
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_transactions_lock_is_upgraded_and_borrowed(made):
     async def work():
         async with made(shared=True):
@@ -96,7 +96,7 @@ def test_transactions_lock_is_upgraded_and_borrowed(made):
     assert not made().info().holders
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_transaction_that_async_code_has_opened_keeps_the_lock(made):
     block = atomic()
 
@@ -148,8 +148,7 @@ class SlowWriter:
         return await asyncio.to_thread(until, lambda: self.result)
 
 
-@pytest.mark.sample(1, of="using")
-@pytest.mark.core
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize(
     ("ending", "result"),
     [
@@ -177,8 +176,7 @@ async def test_transaction_that_begins_after_the_release(ending, result, made, n
     assert await writer.finish() == result
 
 
-@pytest.mark.sample(1, of="using")
-@pytest.mark.core
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize(
     ("ending", "own_lock", "result"),
     [
@@ -212,7 +210,7 @@ async def test_background_task_that_begins_its_work_later(ending, own_lock, resu
     assert writer.result == result
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 async def test_abandoned_thread_is_refused_under_another_lock(made, name, using):
     writer = SlowWriter(begins_late=True)
 
@@ -231,8 +229,7 @@ async def test_abandoned_thread_is_refused_under_another_lock(made, name, using)
     await task
 
 
-@pytest.mark.sample(1, of="using")
-@pytest.mark.slow
+@pytest.mark.cases(ci=1, of="using")
 async def test_caller_waits_for_the_transaction_that_it_has_left_behind(made):
     writer = SlowWriter(begins_late=False)
     async with made():
@@ -248,8 +245,7 @@ async def test_caller_waits_for_the_transaction_that_it_has_left_behind(made):
         pass
 
 
-@pytest.mark.sample(1, of="using")
-@pytest.mark.core
+@pytest.mark.cases(ci=1, of="using")
 async def test_refused_background_task_is_told_a_remedy_that_works(made):
     def write(name):
         try:

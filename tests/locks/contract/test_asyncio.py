@@ -61,7 +61,7 @@ async def test_a_task_that_is_cancelled_while_it_waits_leaves_no_grant(
     assert (await asyncio.to_thread(holder.info)).waiters == ()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 async def test_hundred_waiting_tasks_all_get_the_lock(made: Callable[..., Lock]) -> None:
     holder = made()
     await holder.aacquire()

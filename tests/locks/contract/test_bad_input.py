@@ -13,14 +13,14 @@ from coordination.locks.stores.protocol import LockStore
 from tests.support.locks.store_requests import expect_granted, make_request
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize("bad", ["", "a ", "x" * 201, "a{b}", "a\n", None, True])
 def test_invalid_name_is_rejected_before_any_io(bad: object, using: str) -> None:
     with pytest.raises(InvalidName, match="lock name"):
         lock(bad, using=using)  # type: ignore[arg-type]
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize(
     ("options", "match"),
     [
@@ -46,14 +46,14 @@ def test_invalid_option_is_rejected_before_any_io(
         lock(name, **options)
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_acquire_with_timeout_suggests_wait(using: str) -> None:
     for one in (lock("a", using=using), multilock("a", "b", using=using)):
         with pytest.raises(InvalidArgument, match=r"acquire.*timeout=.*wait="):
             one.acquire(timeout=3)
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_force_release_requires_a_reason_and_an_actor(name: str, using: str) -> None:
     for said in ({"reason": " ", "actor": "me"}, {"reason": "stuck", "actor": ""}):
         with pytest.raises(InvalidArgument, match=r"reason|actor"):

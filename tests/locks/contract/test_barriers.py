@@ -25,6 +25,7 @@ def gate(using: str, name: str) -> Callable[..., Barrier]:
     return make
 
 
+@pytest.mark.cases(quick="all")
 def test_parties_pass_together_and_get_their_arrival_order(
     gate: Callable[..., Barrier], threads: ThreadPoolExecutor
 ) -> None:
@@ -94,7 +95,7 @@ def test_mismatched_party_count_is_rejected(
     assert gate(1).wait(20) == 0  # the barrier has no waiters left
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_party_that_polls_late_does_not_rejoin(store: LockStore, name: str) -> None:
     first, second = (party(name) for _ in range(2))
     store.acquire(first, waiter_ttl_ms=20_000)

@@ -13,7 +13,6 @@ from coordination.locks.client.grant import Grant
 from tests.support.locks.store_requests import held
 
 
-@pytest.mark.core(1)
 @pytest.mark.django_db(transaction=True)
 def test_exit_inside_atomic_releases_after_the_commit(made: Callable[..., Lock]) -> None:
     with transaction.atomic():
@@ -60,8 +59,7 @@ def test_reentry_extends_the_lease(made: Callable[..., Lock]) -> None:
             assert grant.expires_at - begun > timedelta(seconds=50)
 
 
-@pytest.mark.sample(2)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=2)
 @pytest.mark.django_db(transaction=True)
 def test_a_lock_is_not_free_while_the_commit_runs(
     made: Callable[..., Lock], threads: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch

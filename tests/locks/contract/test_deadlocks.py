@@ -30,8 +30,7 @@ def crossing(
             return "gave way", deadlock
 
 
-@pytest.mark.sample(3)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("orders", [("ab", "ba"), ("ab", "bc", "ca")])
 def test_one_deadlocked_waiter_is_aborted_and_the_others_proceed(
     part: Callable[[str], Lock], orders: tuple[str, ...], threads: ThreadPoolExecutor
@@ -52,16 +51,14 @@ def test_one_deadlocked_waiter_is_aborted_and_the_others_proceed(
         assert part(letter).info().waiters == part(letter).info().holders == ()
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_thread_waiting_for_its_own_lock_gets_deadlock(made: Callable[..., Lock]) -> None:
     with made():
         with pytest.raises(Deadlock, match=r"waits for lock .* blocked by"):
             made(wait=30).acquire()
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_a_cycle_through_a_semaphore_is_found(
     part: Callable[[str], Lock], name: str, using: str, threads: ThreadPoolExecutor
 ) -> None:
@@ -85,8 +82,7 @@ def test_a_cycle_through_a_semaphore_is_found(
     assert sorted(type(error).__name__ for error in errors) == ["Deadlock", "NoneType"]
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 async def test_asyncio_task_gets_deadlock(made: Callable[..., Lock]) -> None:
     async with made():
         with pytest.raises(Deadlock):

@@ -21,6 +21,7 @@ def candidate(using: str, name: str) -> Callable[..., Election]:
     return make
 
 
+@pytest.mark.cases(quick="all")
 def test_one_leader_at_a_time_with_increasing_tokens(
     candidate: Callable[..., Election], threads: ThreadPoolExecutor
 ) -> None:
@@ -41,8 +42,7 @@ def test_one_leader_at_a_time_with_increasing_tokens(
     assert terms == sorted(set(terms))
 
 
-@pytest.mark.sample(2)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=2)
 def test_deposed_leader_is_notified_and_runs_again(
     candidate: Callable[..., Election], using: str, name: str, threads: ThreadPoolExecutor
 ) -> None:
@@ -70,6 +70,7 @@ def test_deposed_leader_is_notified_and_runs_again(
     assert terms[1] > terms[0]
 
 
+@pytest.mark.cases(ci=1)
 def test_a_dead_leader_is_replaced_when_its_lease_ends(
     candidate: Callable[..., Election], threads: ThreadPoolExecutor
 ) -> None:
@@ -81,8 +82,7 @@ def test_a_dead_leader_is_replaced_when_its_lease_ends(
     )
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_stop_event_withdraws_the_candidate(
     candidate: Callable[..., Election], threads: ThreadPoolExecutor
 ) -> None:

@@ -12,7 +12,7 @@ from coordination.locks.stores.protocol import LockStore
 from tests.support.locks.lock_stores import STORES, connected_store
 from tests.support.locks.store_requests import expect_granted, held, lock_info, make_request
 
-pytestmark = pytest.mark.core
+pytestmark = pytest.mark.cases(quick="all", newest="all", valkey="redis")
 
 
 @pytest.fixture(params=[*STORES, "redis_cluster"])
@@ -50,6 +50,7 @@ def test_entering_a_busy_lock_raises_when_the_wait_is_over(made: Callable[..., L
 
 
 @pytest.mark.guarantee(name="fencing")
+@pytest.mark.cases(quick="all")
 def test_tokens_rise_with_every_grant_and_across_a_force_release(
     made: Callable[..., Lock], name: str, using: str
 ) -> None:

@@ -23,7 +23,7 @@ from tests.support.locks.store_requests import held
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.cases(quick=1)]
 
 
 @pytest.fixture(params=["lock", "reentrant", "multilock", "semaphore"])
@@ -37,7 +37,7 @@ def block(request, name, using):
 
 
 @pytest.mark.guarantee(name="guarded-commit")
-@pytest.mark.core(4)
+@pytest.mark.cases(quick=4)
 def test_lock_around_the_transaction(block):
     with pytest.raises(LockLost) as raised, block as grant, atomic():
         write()
@@ -67,7 +67,7 @@ def test_loss_between_the_with_block_and_the_commit(block):
     assert (rows(), ran) == ([], [])
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_lock_of_a_savepoint_that_was_rolled_back_guards_nothing(made):
     with atomic():
         with pytest.raises(LockLost), atomic(), made() as grant:
@@ -78,7 +78,7 @@ def test_lock_of_a_savepoint_that_was_rolled_back_guards_nothing(made):
     assert rows() == ["row 2"]
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_opted_out_lock_guards_nothing(made):
     with atomic(), made(guard_commits=False) as grant:
         write()
@@ -87,13 +87,13 @@ def test_opted_out_lock_guards_nothing(made):
     assert rows() == ["row"]
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_option_must_be_a_flag(made):
     with pytest.raises(InvalidArgument, match="guard_commits must be True or False, not 'no'"):
         made(guard_commits="no")
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_manual_commit_is_refused(made):
     transaction.set_autocommit(False)
     try:
@@ -107,7 +107,7 @@ def test_manual_commit_is_refused(made):
     assert rows() == []
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_async_lock_guards_the_transaction_of_its_thread(made):
     @atomic
     def work(grant):
@@ -124,7 +124,7 @@ def test_async_lock_guards_the_transaction_of_its_thread(made):
     assert rows() == []
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_lazy_result_is_guarded_only_while_it_runs(name, using):
     grants = []
 
@@ -142,7 +142,7 @@ def test_lazy_result_is_guarded_only_while_it_runs(name, using):
     assert rows() == ["row 1"]
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_forked_child_is_not_under_its_parents_lock(made):
     with made():
         assert succeeded(fork(lambda: atomic(write)() is None))
@@ -192,7 +192,6 @@ def test_acquire_borrows_the_transactions_lock(made):
     assert not made().info().holders
 
 
-@pytest.mark.core
 def test_shared_lock_becomes_exclusive_until_the_commit(made):
     with pytest.raises(LockLost), atomic():
         with made(shared=True):

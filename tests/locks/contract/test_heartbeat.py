@@ -88,8 +88,7 @@ def crowd() -> Iterator[ThreadPoolExecutor]:
         yield threads
 
 
-@pytest.mark.slow
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 def test_idle_waiters_cost_one_call_for_each_heartbeat(
     store: LockStore, name: str, using: str, calls: CountedCalls
 ) -> None:
@@ -110,7 +109,7 @@ def test_idle_waiters_cost_one_call_for_each_heartbeat(
         each.result()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_heartbeat_finds_a_lost_notification_and_wakes_only_its_waiter(
     store: LockStore, name: str, using: str, calls: CountedCalls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -133,7 +132,7 @@ def test_heartbeat_finds_a_lost_notification_and_wakes_only_its_waiter(
     assert calls.finished.count("acquire") == 1 + 2 * len(requests)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_heartbeat_survives_an_unexpected_error(
     store: LockStore, name: str, calls: CountedCalls
 ) -> None:
@@ -192,8 +191,7 @@ def test_heartbeat_serves_the_queue_behind_an_expired_claim(
     assert store.release(served) is ReleaseResult.RELEASED
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_crowd_that_joins_and_times_out_together_takes_turns(
     store: LockStore, name: str, using: str, calls: CountedCalls
 ) -> None:
@@ -206,8 +204,7 @@ def test_crowd_that_joins_and_times_out_together_takes_turns(
     assert max(calls.concurrency) <= joins_max + call_limits.POLLS_MAX
 
 
-@pytest.mark.slow
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 async def test_crowd_of_tasks_leaves_threads_for_other_calls(
     store: LockStore, name: str, using: str, calls: CountedCalls
 ) -> None:
@@ -218,8 +215,7 @@ async def test_crowd_of_tasks_leaves_threads_for_other_calls(
     assert max(calls.concurrency) <= call_limits.ASYNC_JOINS_MAX + call_limits.POLLS_MAX
 
 
-@pytest.mark.slow
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 def test_crowd_that_is_woken_together_passes(store: LockStore, name: str, using: str) -> None:
     with crowd() as threads:
         waits = [threads.submit(barrier(name, CROWD, using=using).wait, 60) for _ in range(CROWD)]

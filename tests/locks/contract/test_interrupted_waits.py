@@ -99,6 +99,7 @@ async def test_task_cancelled_just_after_its_poll_was_granted(made, store, monke
     await asyncio.to_thread(until, lambda: not holder.info().holders)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("using", ["redis"], indirect=True)
 @pytest.mark.parametrize("form", ["with", "decorator", "multilock"])
 def test_exception_at_any_point_of_a_locked_block(made, name, using, form):
@@ -114,7 +115,7 @@ def test_exception_at_any_point_of_a_locked_block(made, name, using, form):
         assert one.info().holders == (), error
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 async def test_task_cancelled_repeatedly_has_left_the_queue_and_released_its_locks(
     made, name, using
 ):
@@ -129,7 +130,7 @@ async def test_task_cancelled_repeatedly_has_left_the_queue_and_released_its_loc
     await grant.arelease()
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize("how", ["exit", "release"])
 async def test_release_of_a_cancelled_task_is_finished(made, name, using, how):
     both = multilock(name, f"{name}:2", using=using)
@@ -144,7 +145,7 @@ async def test_release_of_a_cancelled_task_is_finished(made, name, using, how):
     assert [each.released for each in grant.grants] == [True, True]
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize("is_async", [False, True])
 def test_grant_whose_reply_was_lost_is_released_after_the_outage(
     made, store, monkeypatch, is_async
@@ -165,7 +166,7 @@ def test_grant_whose_reply_was_lost_is_released_after_the_outage(
     until(lambda: not one.info().holders)
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_partial_release_of_a_multilock_can_be_repeated(name, using, store, monkeypatch):
     grant, release = held(multilock(name, f"{name}:2", using=using).acquire()), store.release
 

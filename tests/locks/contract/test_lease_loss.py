@@ -14,7 +14,6 @@ from tests.support.locks.store_requests import held
 from tests.support.waiting import pass_time, until
 
 
-@pytest.mark.core
 def test_former_holder_cannot_release_the_new_lease(made: Callable[..., Lock]) -> None:
     former, present = made(ttl=0.1, renew=False), made()
     late = held(former.acquire())
@@ -26,7 +25,6 @@ def test_former_holder_cannot_release_the_new_lease(made: Callable[..., Lock]) -
     grant.release()
 
 
-@pytest.mark.core
 def test_former_holder_cannot_renew(made: Callable[..., Lock], store: LockStore) -> None:
     late = held(made(ttl=0.1, renew=False).acquire())
     grant = held(made().acquire(wait=20))
@@ -49,7 +47,7 @@ def test_client_stops_trusting_a_lease_before_it_expires(made: Callable[..., Loc
         grant.ensure_held()
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 def test_a_lease_is_renewed_while_it_is_held(made: Callable[..., Lock]) -> None:
     one = made(ttl=2)
     with one as grant:
@@ -59,7 +57,7 @@ def test_a_lease_is_renewed_while_it_is_held(made: Callable[..., Lock]) -> None:
         assert made().acquire(wait=0) is None
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize("unlimited", [None, "none"])
 def test_max_hold_setting_may_be_none(made: Callable[..., Lock], settings, unlimited) -> None:
     locks = {"TTL": 7_200, "MAX_HOLD": unlimited}
@@ -69,8 +67,7 @@ def test_max_hold_setting_may_be_none(made: Callable[..., Lock], settings, unlim
     assert made(max_hold=5)._options.max_hold_ms == 5_000
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_renewal_stops_at_max_hold(made: Callable[..., Lock]) -> None:
     grant = held(made(ttl=0.3, max_hold=0.5).acquire())
 
@@ -85,7 +82,7 @@ def test_garbage_collected_grant_expires(made: Callable[..., Lock]) -> None:
     held(made().acquire(wait=20)).release()
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 def test_holder_notices_a_force_release(made: Callable[..., Lock], name: str, using: str) -> None:
     one = made(ttl=3)
     with pytest.raises(LockLost), one as grant:
@@ -103,8 +100,7 @@ def test_lost_lock_does_not_hide_an_exception_from_the_body(
         _ = 1 / 0
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_revoked_lease_is_renewed_until_the_grace_period_ends(
     made: Callable[..., Lock], name: str, using: str
 ) -> None:

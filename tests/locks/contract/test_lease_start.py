@@ -1,12 +1,8 @@
 """A holder counts its lease from the request, because the reply may have taken any time."""
 
-import pytest
-
 from coordination.locks.client.grant import CLOCK_DRIFT
 from coordination.locks.client.lease_renewal import LeaseRenewer
 from tests.support.slow_replies import delay_replies
-
-pytestmark = pytest.mark.core
 
 TTL_S = 300
 TRUSTED_S = TTL_S * (1 - CLOCK_DRIFT)

@@ -21,7 +21,7 @@ from coordination.locks.stores.protocol import LockStore
 from tests.support.locks.store_requests import WAITER_TTL_MS, expect_granted, make_request
 from tests.support.waiting import pass_time
 
-pytestmark = pytest.mark.core
+pytestmark = pytest.mark.cases(valkey="redis")
 
 
 def permit(name: str, limit: int, *, ttl_ms: int = 5_000) -> LockRequest:

@@ -43,6 +43,7 @@ def test_all_locks_are_held_in_name_order(
     assert all(one(name).info().holders == () for name in names)
 
 
+@pytest.mark.cases(quick="all")
 def test_no_lock_is_held_if_one_is_busy(
     both: Callable[..., MultiLock], names: tuple[str, ...], one: Callable[[str], Lock]
 ) -> None:

@@ -82,7 +82,7 @@ def test_lost_lock_cannot_be_entered_again_until_its_blocks_have_ended(nesting, 
         assert later.token > outer.token
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_decorated_function_reports_its_lost_lock(name, using):
     @locked(name, using=using, reentrant=True, wait=0)
     def work():
@@ -92,7 +92,7 @@ def test_decorated_function_reports_its_lost_lock(name, using):
         work()
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_shared_lock_cannot_become_exclusive(nesting):
     with nesting() as outer, nesting(shared=True) as inner:
         assert inner.token == outer.token

@@ -23,6 +23,7 @@ def permit(using: str, name: str) -> Callable[..., Semaphore]:
     return make
 
 
+@pytest.mark.cases(quick="all")
 def test_caller_waits_when_all_permits_are_held(
     permit: Callable[..., Semaphore], threads: ThreadPoolExecutor
 ) -> None:

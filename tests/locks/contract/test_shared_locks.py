@@ -1,7 +1,5 @@
 """Readers and writers."""
 
-import pytest
-
 from coordination.locks.core.types import Blocked, ClaimState, LockMode
 from coordination.locks.stores.protocol import LockStore
 from tests.support.locks.store_requests import (
@@ -10,8 +8,6 @@ from tests.support.locks.store_requests import (
     lock_info,
     make_request,
 )
-
-pytestmark = pytest.mark.core
 
 
 def test_readers_share_and_a_writer_waits_for_all_of_them(store: LockStore, name: str) -> None:

@@ -21,7 +21,6 @@ def exclusive(request, name, using):
     }[request.param]
 
 
-@pytest.mark.core(3)
 def test_threads_take_turns(exclusive, made, threads):
     inside = []
 
@@ -87,7 +86,7 @@ async def test_thread_of_a_task_finds_that_tasks_permit(name, using):
     await asyncio.gather(work(), work(), work())
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_entering_twice_in_one_thread_is_an_error(name, using, threads):
     partner = semaphore(name, 5, using=using)
 
@@ -104,7 +103,7 @@ def test_entering_twice_in_one_thread_is_an_error(name, using, threads):
     assert not partner.info().holders
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_statement_waits_for_another_threads_acquire(made, threads):
     shared = made(wait=60)
     grant = held(shared.acquire())
@@ -123,8 +122,7 @@ def test_statement_waits_for_another_threads_acquire(made, threads):
 # Statements that end in another thread or task than they began in
 
 
-@pytest.mark.sample(1, of="using")
-@pytest.mark.core
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize("through", ["generator", "exit_stack"])
 def test_statement_that_has_moved_releases_its_own_permit(through, name, using, threads):
     partner = semaphore(name, 2, using=using)
@@ -144,8 +142,7 @@ def test_statement_that_has_moved_releases_its_own_permit(through, name, using, 
     assert not partner.info().holders
 
 
-@pytest.mark.sample(1, of="using")
-@pytest.mark.core
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize("through", ["generator", "exit_stack"])
 async def test_async_statement_that_has_moved_releases_its_own_permit(through, name, using):
     partner = semaphore(name, 2, using=using)
@@ -164,7 +161,7 @@ async def test_async_statement_that_has_moved_releases_its_own_permit(through, n
     assert own.released
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 async def test_stranger_gets_no_callers_permit(name, using):
     partner = semaphore(name, 2, using=using)
     together = asyncio.Barrier(3)

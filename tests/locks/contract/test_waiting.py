@@ -21,7 +21,7 @@ from tests.support.locks.store_requests import (
 )
 from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
-pytestmark = pytest.mark.core
+pytestmark = pytest.mark.cases(valkey="redis")
 
 
 @pytest.fixture(params=[*STORES, "redis_cluster"])
@@ -30,7 +30,6 @@ def using(request: pytest.FixtureRequest) -> str:
     return connected_store(request)
 
 
-@pytest.mark.core(1)
 def test_waiters_are_granted_in_fifo_order(
     made: Callable[..., Lock], threads: ThreadPoolExecutor
 ) -> None:
@@ -92,7 +91,7 @@ def test_a_dead_waiter_is_skipped(store: LockStore, name: str) -> None:
     assert store.acquire(dead, waiter_ttl_ms=0) != RequestFinished()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_handover_to_a_dead_waiter_passes_to_the_next(
     made: Callable[..., Lock], store: LockStore, name: str, threads: ThreadPoolExecutor
 ) -> None:
@@ -106,7 +105,7 @@ def test_handover_to_a_dead_waiter_passes_to_the_next(
     waiter.result(BEFORE_EXPIRY_S).release()
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.alone
 def test_dead_holder_blocks_only_until_its_lease_expires(
     made: Callable[..., Lock], store: LockStore, name: str
@@ -119,7 +118,6 @@ def test_dead_holder_blocks_only_until_its_lease_expires(
     grant.release()
 
 
-@pytest.mark.core(1)
 def test_timed_out_wait_leaks_no_grant(
     made: Callable[..., Lock], threads: ThreadPoolExecutor
 ) -> None:
@@ -153,6 +151,7 @@ def test_leaving_the_queue_advances_the_next_waiter(store: LockStore, name: str)
     assert expect_granted(store.acquire(waiter, waiter_ttl_ms=WAITER_TTL_MS)).token
 
 
+@pytest.mark.cases(ci=1)
 def test_contending_threads_never_hold_the_lock_together(
     made: Callable[..., Lock], threads: ThreadPoolExecutor
 ) -> None:

@@ -31,7 +31,7 @@ from tests.support.runtime.forked_child import fork
 from tests.support.scratch_databases import migrate
 from tests.support.waiting import BEFORE_EXPIRY_S, hold_gil, pass_time, until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.cases(valkey="redis")]
 
 GRACE_S = 1
 """The shortest that the setting allows. The tests that take the time use the default."""
@@ -73,7 +73,7 @@ def other_process(acquire):
 
 
 @pytest.mark.guarantee(name="dead-holder")
-@pytest.mark.core(2)
+@pytest.mark.cases(quick=2, ci=2)
 @pytest.mark.usefixtures("short_grace")
 @pytest.mark.parametrize("using", [*STORES, "clustered"])
 def test_killed_holders_lock_is_free_before_its_lease_ends(request, name, using):
@@ -88,6 +88,30 @@ def test_killed_holders_lock_is_free_before_its_lease_ends(request, name, using)
             assert grant.token > token
 
 
+@pytest.mark.guarantee(name="dead-holder")
+def test_killed_holders_lock_is_free_in_three_seconds_by_default(name):
+    unwanted = [lock(name, using=using) for using in STORES]
+    awaited = [lock(f"{name}:awaited", using=using) for using in STORES]
+
+    def hold():
+        names = (name, f"{name}:awaited")
+        return [lock(each, using=using).acquire() for each in names for using in STORES]
+
+    with ThreadPoolExecutor() as threads:
+        with other_process(hold):
+            waits = [threads.submit(made.acquire, 20) for made in awaited]
+            until(lambda: all(made.info().waiters for made in awaited))
+        pass_time(3)
+
+        # A busy machine only delays these calls, so it cannot make them fail.
+        grants = [made.acquire(wait=0) for made in unwanted]
+        assert None not in grants
+        grants += [wait.result(timeout=3) for wait in waits]
+    for grant in grants:
+        grant.release()
+
+
+@pytest.mark.cases(ci=1)
 @pytest.mark.alone
 @pytest.mark.parametrize("using", STORES)
 def test_handover_takes_three_seconds_although_waiters_died_with_the_holder(name, using):
@@ -125,6 +149,7 @@ def test_permit_of_a_holder_that_was_handed_it_is_free_without_waiting(name, usi
     first.release(), third.release()
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("using", STORES)
 @pytest.mark.parametrize(("options", "grace"), [({"renew": False}, GRACE_S), ({}, None)])
 def test_fixed_lease_outlasts_its_process(settings, name, using, options, grace):
@@ -139,7 +164,6 @@ def test_fixed_lease_outlasts_its_process(settings, name, using, options, grace)
 
 
 @pytest.mark.guarantee(name="dead-holder")
-@pytest.mark.core(1)
 @pytest.mark.usefixtures("short_grace")
 @pytest.mark.parametrize("using", STORES)
 def test_paused_holder_keeps_its_lease(name, using):
@@ -148,6 +172,7 @@ def test_paused_holder_keeps_its_lease(name, using):
         assert lock(name, using=using).acquire(wait=2 * GRACE_S) is None
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("short_grace")
 @pytest.mark.parametrize("using", STORES)
 def test_stalled_holder_goes_on(name, using):
@@ -161,6 +186,7 @@ def test_stalled_holder_goes_on(name, using):
     assert (rows(), losses) == (["row"], [])
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("short_grace")
 @pytest.mark.parametrize("using", STORES)
 def test_one_report_covers_a_thousand_locks_and_a_brief_one_needs_none(name, using, monkeypatch):
@@ -256,6 +282,7 @@ def site(request, tmp_path, settings):
         yield site
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("site", "short_grace")
 def test_holder_that_reconnects_keeps_its_lock(site, name):
     with lock(name, using="far") as grant:
@@ -267,6 +294,7 @@ def test_holder_that_reconnects_keeps_its_lock(site, name):
         grant.ensure_held()
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("site", "short_grace")
 def test_restart_frees_no_lock_and_a_later_death_does(site, name):
     for restart in site.restarts:
@@ -282,6 +310,7 @@ def test_restart_frees_no_lock_and_a_later_death_does(site, name):
         lock(name).acquire(wait=60).release()
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("site", "short_grace")
 def test_holder_that_was_cut_off_cannot_commit(site, name):
     if site.hides_death:
@@ -305,6 +334,7 @@ def test_statement_that_ends_while_it_is_cut_off_reports_the_loss(site, name):
             pass_time(GRACE_S)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.alone
 @pytest.mark.parametrize("site", ["postgresql", "redis"], indirect=True)
 @pytest.mark.parametrize("fault", ["half_open", "refusing"])
@@ -360,7 +390,7 @@ def overlaps(beliefs):
 
 
 @pytest.mark.guarantee(name="dead-holder")
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("site", "short_grace")
 def test_two_holders_never_both_believe(site, name, request):
     rounds = 10 if request.config.getoption("soak") else 1

@@ -146,7 +146,7 @@ class Cell:
         return {True}
 
 
-def core_cells():
+def usual_cells():
     """Return one cell for each context: the one in which a fault is most likely."""
     special = [
         Cell("view", "outside", "after", "locked", "two"),
@@ -180,7 +180,7 @@ def core_cells():
 def all_cells():
     """Cover each pair of values, and each context with each placement and situation."""
     pairs = pairwise(FACTORS, lambda values: Cell(**values).is_possible, seed=1)
-    cells = {*CORE, *(Cell(**values) for values in pairs)}
+    cells = {*USUAL, *(Cell(**values) for values in pairs)}
     covered = {(cell.name, cell.placement, cell.situation) for cell in cells}
     chance = random.Random(1)
     factors = list(FACTORS.values())
@@ -200,9 +200,11 @@ def order(cell):
     return cell.pooler, cell.databases, cell.form != "given", str(cell)
 
 
-CORE = core_cells()
+USUAL = usual_cells()
 CASES = [
-    pytest.param(cell, id=str(cell), marks=[pytest.mark.core] if cell in CORE else [])
+    pytest.param(
+        cell, id=str(cell), marks=[pytest.mark.cases(quick="all")] if cell in USUAL else []
+    )
     for cell in all_cells()
 ]
 
@@ -236,7 +238,7 @@ def holder_for(cell, site, folder):
 
 
 @pytest.mark.guarantee(name="guarded-commit")
-@pytest.mark.sample(100)
+@pytest.mark.cases(ci=100)
 @pytest.mark.parametrize("cell", CASES)
 def test_lock_guards_the_commit(cell, contexts, tickets, settings, tmp_path):
     is_listed = cell.databases == "two" and len(cell.context.databases) == 1
@@ -320,17 +322,15 @@ def check_callers_error(cell, outcome, has_committed):
         assert error is None
 
 
-@pytest.mark.core
-def test_every_context_has_a_core_case():
-    core = [case.values[0] for case in CASES if case.marks]
+def test_every_context_has_a_usual_case():
+    usual = [case.values[0] for case in CASES if case.marks]
 
-    assert {cell.name for cell in core} == set(CONTEXTS)
-    assert all(cell.is_possible for cell in core)
+    assert {cell.name for cell in usual} == set(CONTEXTS)
+    assert all(cell.is_possible for cell in usual)
     for factor in ("placement", "situation", "form", "databases", "pooler"):
-        assert {getattr(cell, factor) for cell in core} == set(FACTORS[factor])
+        assert {getattr(cell, factor) for cell in usual} == set(FACTORS[factor])
 
 
-@pytest.mark.core
 def test_known_loss_keeps_a_transaction_from_being_submitted_to_workers(contexts):
     contexts.workers.stop()
     broker.clear()

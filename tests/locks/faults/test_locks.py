@@ -72,7 +72,7 @@ def lines(agent: Agent, what: str) -> list[str]:
     ]
 
 
-@pytest.mark.core
+@pytest.mark.cases(ci=1)
 def test_holder_paused_past_its_lease_is_fenced_and_notices_the_loss(
     using: str,
     name: str,
@@ -100,6 +100,7 @@ def test_holder_paused_past_its_lease_is_fenced_and_notices_the_loss(
     assert resource.accepted() == [newer.token]
 
 
+@pytest.mark.cases(ci=1)
 def test_a_holder_that_was_killed_is_replaced_when_its_lease_ends(
     using: str, name: str, resource: FencedRow, start: Callable[[Callable[[AgentLog], None]], Agent]
 ) -> None:
@@ -112,6 +113,7 @@ def test_a_holder_that_was_killed_is_replaced_when_its_lease_ends(
     granted(waiter)
 
 
+@pytest.mark.cases(ci=1)
 def test_killed_waiter_does_not_block_the_queue(
     using: str, name: str, resource: FencedRow, start: Callable[[Callable[[AgentLog], None]], Agent]
 ) -> None:
@@ -130,7 +132,7 @@ def test_killed_waiter_does_not_block_the_queue(
     assert lines(holder, "release") == ["ok"]
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 def test_history_with_paused_and_killed_processes_is_linearizable(
     using: str, name: str, resource: FencedRow, start: Callable[[Callable[[AgentLog], None]], Agent]
 ) -> None:

@@ -59,7 +59,7 @@ def reads_default():
 
 
 @pytest.mark.guarantee(name="guarded-commit")
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize(
     ("listed", "named", "work"),
     [
@@ -88,7 +88,6 @@ def test_unnoticed_loss_rolls_the_transaction_back(listed, named, work, made, se
     assert sum(visible(*BOTH)) > 200
 
 
-@pytest.mark.core
 def test_each_refused_commit_is_recorded_and_own_records_are_saved(made, monkeypatch):
     monkeypatch.setattr(stale_writes, "DEADLINE_MS", 10_000)
     monkeypatch.setattr(stale_writes, "_pool", stale_writes._pool.__wrapped__)
@@ -106,7 +105,6 @@ def test_each_refused_commit_is_recorded_and_own_records_are_saved(made, monkeyp
     assert LockRefusal.objects.filter(token=grant.token, what__startswith="commit").count() == 2
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     "setting",
     [
@@ -136,7 +134,6 @@ def test_migrations_run_under_a_lock_before_the_pin_exists(made):
         pass
 
 
-@pytest.mark.core
 def test_pin_shares_the_message_of_commit(made, monkeypatch):
     sent = []
     send = PendingQuery.__init__
@@ -151,7 +148,6 @@ def test_pin_shares_the_message_of_commit(made, monkeypatch):
 
 
 @pytest.mark.guarantee(name="guarded-commit")
-@pytest.mark.core
 def test_committing_holder_keeps_its_lock_and_delays_no_other_call(made, settings, tmp_path):
     list_databases(settings, *ALIASES)
 
@@ -240,7 +236,7 @@ def count_lost_updates(made, aliases, *, is_lock_first, seconds):
         return commits - (amount(target) - 100)
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("is_lock_first", [True, False])
 @pytest.mark.parametrize("aliases", [("default",), BOTH], ids=["one", "two"])
 def test_no_update_is_lost_under_pauses_and_forced_releases(

@@ -21,7 +21,10 @@ from tests.support.transactions.ledger import ALIASES, amount, execute
 from tests.support.waiting import until
 
 __all__ = ["four_ledgers"]
-pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest=1, newest="all"),
+]
 
 DEFERRED_WORK = """
 CREATE TABLE invoice (id int PRIMARY KEY);
@@ -53,7 +56,6 @@ def let_lapse(made, grant):
 # Deferred triggers
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     ("listed", "written", "read"),
     [((), "default", "default"), (ALIASES, "default", "bank_a"), (ALIASES, "bank_a", "default")],
@@ -88,7 +90,7 @@ def test_deferred_violation_is_reported_as_without_the_lock(made, settings):
 
 
 @pytest.mark.guarantee(name="guarded-commit")
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize(
     ("event", "commits"),
     [
@@ -156,7 +158,6 @@ def test_refusal_is_a_lost_lock_and_a_database_error(made):
     assert (raised.value.code, raised.value.applied) == ("lock_lost", False)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("listed", [(), ALIASES], ids=["plain", "block"])
 def test_refusal_in_a_hook_does_not_pass_for_that_of_the_committed_work(listed, made, settings):
     list_databases(settings, *listed)
@@ -175,7 +176,7 @@ def test_refusal_in_a_hook_does_not_pass_for_that_of_the_committed_work(listed, 
 
 
 @pytest.mark.guarantee(name="guarded-commit")
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("named", ["default", "bank_a"])
 def test_sequential_commit_is_refused_before_its_first_database(named, made, settings):
     options = {"UNSAFE_SEQUENTIAL_COMMIT": True, "NEVER_PREPARE": ["default", "bank_a"]}
@@ -201,7 +202,6 @@ def manual():
     transaction.set_autocommit(True)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("end", [transaction.commit, transaction.rollback])
 def test_manual_transaction_keeps_the_lock_until_its_end(end, made, manual):
     with made():
@@ -317,7 +317,6 @@ def test_open_statement_outlasts_the_rollback_of_its_savepoint(made):
 # TestCase
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("listed", [(), ALIASES], ids=["plain", "block"])
 def test_atomic_in_a_test_case_is_refused_like_a_commit(listed, made, settings):
     list_databases(settings, *listed)
@@ -333,7 +332,6 @@ def test_atomic_in_a_test_case_is_refused_like_a_commit(listed, made, settings):
         assert amount("default") == 101
 
 
-@pytest.mark.slow
 def test_thousand_locks_guard_one_transaction(made):
     names = [f"{made().name}:{number}" for number in range(1000)]
 

@@ -9,13 +9,15 @@ import pytest
 from tests.support.contexts.catalog import CONTEXTS
 from tests.support.locks.numbering import BriefHolder
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases="__all__")]
+pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 CALLS = 200
 ROUNDS = 3
-CORE = [("async_to_sync", "outside"), ("long_lived_loop", "outside")]
+USUAL = [("async_to_sync", "outside"), ("long_lived_loop", "outside")]
 CASES = [
-    pytest.param(name, placement, marks=[pytest.mark.core] if (name, placement) in CORE else [])
+    pytest.param(
+        name, placement, marks=[pytest.mark.cases(ci="all")] if (name, placement) in USUAL else []
+    )
     for name, context in CONTEXTS.items()
     for placement in ("outside", "inside")
     if context.start_worker is None
@@ -27,7 +29,7 @@ def live_objects():
     return Counter(type(each).__qualname__ for each in gc.get_objects())
 
 
-@pytest.mark.sample(3)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("name", "placement"), CASES)
 def test_objects_level_off(name, placement, contexts, tmp_path):
     journals = (str(tmp_path / str(number)) for number in count())

@@ -62,7 +62,7 @@ def made():
 
 
 @pytest.mark.guarantee(name="guarded-commit")
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("form", WRITES)
 def test_write_is_refused_although_the_holder_has_not_noticed_the_loss(made, form):
     write("row 1")
@@ -187,7 +187,6 @@ def test_write_in_a_test_case_is_refused_too(made):
         execute(INSERT)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("listed", [(), ALIASES])
 @pytest.mark.parametrize("guarded", [write, transaction.atomic(write)])
 def test_hook_is_under_the_lock_that_its_transaction_keeps(made, settings, listed, guarded):
@@ -204,7 +203,6 @@ def test_hook_is_under_the_lock_that_its_transaction_keeps(made, settings, liste
     assert rows() == ["row 1", "row 2", "row 4"]
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("is_gathered", [True, False])
 def test_task_that_a_failed_gather_leaves_running_is_refused(made, is_gathered):
     async def fail():

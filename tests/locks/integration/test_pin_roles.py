@@ -16,7 +16,10 @@ from coordination.connections.postgresql import listener, pool
 from tests.support.connections.postgresql_pair import pair
 from tests.support.transactions.ledger import execute
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+pytestmark = [
+    pytest.mark.django_db(transaction=True),
+    pytest.mark.cases(oldest="all", newest="all"),
+]
 
 SHOP = "shop"
 PASSWORD = "only-for-tests"

@@ -46,7 +46,7 @@ def test_correct_history_passes(events: list[StoreEvent]) -> None:
     assert counts.grants == sum(event.kind == "lock.granted" for event in events)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @settings(deadline=None)
 @given(histories(), st.data())
 def test_checker_can_resume_at_any_event(events: list[StoreEvent], data: st.DataObject) -> None:

@@ -84,7 +84,7 @@ def contended(info: LockInfo) -> ContendedResource:
     return ContendedResource(key=info.name, name=info.name, holders=holders, waiters=waiters)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @given(situations())
 def test_displayed_graph_agrees_with_the_detector(infos: list[LockInfo]) -> None:
     decided = {wait.context for each in deadlocks_in(*infos) for wait in each.waits}

@@ -53,7 +53,7 @@ def test_record_tracks_holders_and_waiters(events: list[StoreEvent]) -> None:
         assert json.loads(json.dumps(row)) == row
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @settings(deadline=None)
 @given(histories(), st.data())
 def test_a_replay_gives_the_same_record_wherever_it_was_interrupted(
@@ -65,7 +65,7 @@ def test_a_replay_gives_the_same_record_wherever_it_was_interrupted(
     assert fold(events) == fold(events[again:], fold(events[:cut]))
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @settings(deadline=None)
 @given(histories())
 def test_record_round_trips_through_its_database_row(events: list[StoreEvent]) -> None:
@@ -76,7 +76,7 @@ def test_record_round_trips_through_its_database_row(events: list[StoreEvent]) -
     assert LockRecordState.from_row(row) == record
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @settings(deadline=None)
 @given(histories(), st.data())
 def test_snapshot_replaces_the_history_before_it(
@@ -89,7 +89,7 @@ def test_snapshot_replaces_the_history_before_it(
     assert fold([base, *events[cut:]]) == fold(events)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @settings(deadline=None)
 @given(histories(), st.data())
 def test_lost_events_mark_the_record_until_a_snapshot_comes(

@@ -113,7 +113,7 @@ def test_free_permit_adds_no_edge() -> None:
     assert edges([semaphore]) == ()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_long_chains_and_cycles_do_not_hit_the_recursion_limit() -> None:
     names = [f"c{i}" for i in range(3_000)]
     chain = [

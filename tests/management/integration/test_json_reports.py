@@ -72,7 +72,6 @@ def test_the_plan_of_run(document, text):
     assert len(lines) == sum(map(len, plan.values()))
 
 
-@pytest.mark.slow
 def test_rebuild(document, text):
     counter("stock", using="database").add(1)
     observe_once()
@@ -82,7 +81,6 @@ def test_rebuild(document, text):
     assert text("observe", "--rebuild") == f"rebuilt the read models from {events} events\n"
 
 
-@pytest.mark.slow
 def test_reencrypt_names_the_keys_but_no_secret(document, empty_stores, use_keys):
     use_keys("old")
     queue(f"mail:{secrets.token_hex(4)}", using="redis").publish("hunter2")

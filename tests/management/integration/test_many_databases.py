@@ -12,8 +12,6 @@ from tests.support.scratch_databases import migrated_template, scratch_database
 from tests.support.supervisor.projects import UserProject
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 TENANTS = [f"tenant{number}" for number in range(24)]
 LEAVE_WORK = """
 INSERT INTO concord_cache_removal (cache, names, token, created_at)
@@ -117,6 +115,7 @@ def test_outage_of_a_visited_database_opens_an_incident(site):
         assert until(lambda: site.value("default", incidents)) == "database_unreachable"
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("written", "closed"),
     [(TENANTS[1:3], TENANTS[1:3]), (TENANTS[-2:], ["default"])],

@@ -68,7 +68,6 @@ def wait_for_polls(steps, count):
     until(lambda: steps[POLLER] >= goal)
 
 
-@pytest.mark.slow
 def test_idle_sweep_only_polls_and_opens_no_connection(steps, django_user_model):
     opened = []
 
@@ -87,7 +86,7 @@ def test_idle_sweep_only_polls_and_opens_no_connection(steps, django_user_model)
         assert all(name.startswith("Polling") for name in steps - before)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("behind_pgbouncer", [False, True])
 def test_work_that_a_killed_process_left_wakes_its_loop(steps, request, behind_pgbouncer):
     if behind_pgbouncer:
@@ -108,7 +107,6 @@ def test_work_that_a_killed_process_left_wakes_its_loop(steps, request, behind_p
         until(lambda: QueueSweep.objects.get().state == "stopped")
 
 
-@pytest.mark.slow
 def test_each_kind_of_pending_row_wakes_its_loop(steps, monkeypatch):
     def wakes(loop, write):
         before = steps[loop]
@@ -135,7 +133,6 @@ def test_each_kind_of_pending_row_wakes_its_loop(steps, monkeypatch):
         wakes("Finishing the orphans of 'default'", partial(ledger.execute, "default", prepare))
 
 
-@pytest.mark.slow
 def test_locked_table_blocks_the_poll_but_not_the_other_loops():
     with sweeping() as pollers, transaction.atomic():
         connections["default"].cursor().execute("LOCK TABLE concord_queue_sweep")

@@ -1,7 +1,6 @@
 """One poll shows which of a server's other databases may have been written."""
 
 import psycopg
-import pytest
 from django.db import connections
 
 from coordination.connections.shared_connections import close_idle
@@ -14,7 +13,6 @@ from tests.support.waiting import until
 pytestmark = WITH_LEDGERS
 
 
-@pytest.mark.slow
 def test_database_is_never_untouched_after_a_write():
     def poll(alias):
         (result,) = at_once(lambda: _poll_database(alias, [], []))

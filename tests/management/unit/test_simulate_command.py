@@ -24,7 +24,7 @@ def test_prints_a_summary(capsys: pytest.CaptureFixture[str]) -> None:
     assert "schedules/s" in text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_prints_the_summary_as_json(capsys: pytest.CaptureFixture[str]) -> None:
     report = json.loads(simulate(capsys, "--schedules", "500", "--json"))
 

@@ -25,7 +25,7 @@ def test_unknown_store_is_rejected_with_a_suggestion() -> None:
         Membership("caches", using="reddis")
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize(
     ("member", "options", "refused"),
     [

@@ -13,7 +13,7 @@ CHANGES = 12
 AT_ONCE = 200
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_concurrent_lookups_never_fail_during_churn(
     made: Callable[[], Membership],
 ) -> None:

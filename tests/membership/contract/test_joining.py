@@ -10,9 +10,12 @@ from coordination.membership.ring import Ring
 from tests.support.runtime.interrupted_calls import Interrupted
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(valkey=1)
+
 Make = Callable[[], Membership]
 
 
+@pytest.mark.cases(quick="all")
 def test_joins_and_leaves_are_visible_to_all(made: Make) -> None:
     one, other, onlooker = made(), made(), made()
     assert onlooker.ring().members == {}

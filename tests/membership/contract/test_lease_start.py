@@ -6,7 +6,6 @@ from coordination.membership.api import LEASE_MARGIN
 from tests.support.slow_replies import delay_replies
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("using", ["redis"], indirect=True)
 def test_lease_counts_from_the_heartbeat_request(made, monkeypatch):
     membership = made()

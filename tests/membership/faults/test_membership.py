@@ -109,6 +109,7 @@ def begin(onlooker: Membership) -> Iterator[Callable[[str], Process]]:
         process.end()
 
 
+@pytest.mark.cases(ci=1)
 def test_killed_member_expires_and_live_members_stay(
     onlooker: Membership, begin: Callable[[str], Process]
 ) -> None:
@@ -129,6 +130,7 @@ def test_killed_member_expires_and_live_members_stay(
     steady.leave()
 
 
+@pytest.mark.cases(ci=1)
 def test_frozen_process_knows_it_is_out_and_rejoins(
     onlooker: Membership, begin: Callable[[str], Process]
 ) -> None:
@@ -147,6 +149,7 @@ def test_frozen_process_knows_it_is_out_and_rejoins(
     until(process.still_member, "it takes part again")
 
 
+@pytest.mark.cases(ci=1)
 def test_member_that_cannot_reach_the_store_knows_it_is_out(
     server: OwnRedis | OwnZooKeeper, onlooker: Membership
 ) -> None:
@@ -207,6 +210,7 @@ def test_lost_zookeeper_connection_ends_membership_at_once(
     end_zookeeper_session()
 
 
+@pytest.mark.cases(ci=1)
 def test_leave_during_an_outage_is_retried(
     server: OwnRedis | OwnZooKeeper, onlooker: Membership
 ) -> None:
@@ -242,6 +246,7 @@ def test_dead_member_expires_after_the_clock_is_set_back(
     assert onlooker.ring().epoch == in_a_day_us + 1
 
 
+@pytest.mark.cases(ci=1)
 def test_restarted_process_takes_over_the_name(
     begin: Callable[[str], Process],
 ) -> None:
@@ -254,6 +259,7 @@ def test_restarted_process_takes_over_the_name(
     again.leave()
 
 
+@pytest.mark.cases(ci=1)
 def test_exiting_process_leaves_at_once(server: object, onlooker: Membership) -> None:
     program = (
         "import django; from django.conf import settings;"
@@ -280,6 +286,7 @@ def take_part_in_a_child(parent: Membership) -> bool:
     return both
 
 
+@pytest.mark.cases(ci=1)
 def test_forked_child_is_not_a_member_but_can_join(onlooker: Membership) -> None:
     parent = Membership("caches")
     parent.join("parent")

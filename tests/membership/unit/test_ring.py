@@ -67,7 +67,7 @@ def test_higher_weight_moves_slots_only_to_that_member() -> None:
     assert {transfer.target for transfer in transfers} == {"cache-2"}
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_the_same_members_give_the_same_ring_whatever_the_order_of_joins() -> None:
     names = list(some(9))
     whole = Ring.of(some(9))

@@ -48,6 +48,7 @@ def scrape() -> Samples:
     }
 
 
+@pytest.mark.cases(quick=1)
 def test_decisions_are_counted_once_and_survive_a_rebuild() -> None:
     move(), move(), move(500)
     drain(an_observer(None).step)

@@ -71,6 +71,7 @@ def commit_without_nested_loops(cursor, key):
     commit(cursor, key)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("call", "tables"),
     [

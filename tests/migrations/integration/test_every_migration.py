@@ -107,7 +107,6 @@ def test_every_migration_takes_its_locks_in_short_attempts():
     assert [it.name for it in migrations if not isinstance(it, OnlineMigration)] == []
 
 
-@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_every_migration_is_printable_unobtrusive_and_reversible(monkeypatch):
     monkeypatch.setattr(_index_builds, "SMALL_TABLE_BYTES", -1)

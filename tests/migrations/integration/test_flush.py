@@ -16,7 +16,7 @@ from coordination.models import CounterRow, QueueMessage
 from coordination.runtime import testmode
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.cases(oldest="all")]
 BLOCKS_A_SESSION = """
 SELECT EXISTS (SELECT FROM pg_locks
     WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))"""

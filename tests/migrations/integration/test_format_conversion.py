@@ -14,8 +14,6 @@ from tests.support.formats.old_site import (
     sql,
 )
 
-pytestmark = pytest.mark.slow
-
 OLD_ROWS = f"{START}from tests.support.formats import old_rows\n"
 KILLS = ('DELETE FROM "concord_inbox"', "DROP TABLE", 'INSERT INTO "django_migrations"')
 ENTRIES = "SELECT status, action, name, actor, before FROM concord_audit_entry ORDER BY number"
@@ -32,7 +30,6 @@ def has_old_rows(project):
     return counts == (3, 4) and not has_format_10(project)
 
 
-@pytest.mark.core
 def test_conversion_that_is_killed_changes_nothing_and_can_be_repeated(old_project):
     kills = "".join(f"old_rows.migrate_and_die_after({each!r})\n" for each in KILLS)
     old_project.python("-c", f"{OLD_ROWS}old_rows.write()\n{kills}")

@@ -18,8 +18,6 @@ from tests.support.formats.old_site import (
 )
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 ATTEMPT = """
 import asyncio, json, subprocess, sys
 from django.db import connection, transaction
@@ -75,7 +73,6 @@ def redis_of(project):
     return Redis.from_url(project.settings["COORDINATION"]["STORES"]["redis"]["LOCATION"])
 
 
-@pytest.mark.core
 def test_every_store_is_refused_until_migrate_has_run(old_project, zookeeper_hosts):
     stores = old_project.settings["COORDINATION"]["STORES"]
     location = f"{zookeeper_hosts}/{old_project.database['NAME']}"
@@ -144,7 +141,7 @@ def test_migrate_changes_nothing_while_a_store_is_down(old_project):
     assert not has_format_10(old_project)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("heartbeats", ["redis", "database"])
 def test_migrate_refuses_a_running_release_and_outwaits_a_killed_one(old_project, heartbeats):
     concord = old_project.settings["COORDINATION"]

@@ -121,7 +121,6 @@ def differences_from_example(migrated):
         ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new"),
     [

@@ -11,7 +11,7 @@ from coordination.migrations import _index_builds
 from tests.support.databases import replaced_database
 from tests.support.transactions.branch_modes import LITE, sqlite
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 SCHEMA = {
     "sqlite": "SELECT name, sql FROM sqlite_master WHERE tbl_name LIKE 'concord%'",
@@ -65,6 +65,7 @@ def database(request, tmp_path, _django_db_helper):
         yield connections[request.param]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("first", ["0001", "0069"])
 def test_migrate_killed_after_each_commit_reaches_the_same_schema(database, first, monkeypatch):
     monkeypatch.setattr(_index_builds, "SMALL_TABLE_BYTES", -1)

@@ -71,7 +71,6 @@ def run(program, database):
     subprocess.run([sys.executable, "-c", SETUP + program], env=environment, cwd=ROOT, check=True)
 
 
-@pytest.mark.slow
 def test_groups_keep_their_order_after_a_move(unconfigured):  # noqa: F811
     programs = binaries.postgresql()
     if not (programs / "pg_dump").exists():

@@ -86,6 +86,7 @@ def site(monkeypatch, _django_db_helper):
         yield Site(stack)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("kind", "direction"),
     [(ColumnAndIndex, "apply"), (ColumnAndIndex, "unapply"), (UndeclaredLock, "apply")],
@@ -104,7 +105,6 @@ def test_writes_pass_while_a_migration_waits_for_a_dump(site, kind, direction):
     assert len(site.execute("TABLE item").fetchone()) == (2 if direction == "apply" else 1)
 
 
-@pytest.mark.slow
 def test_migration_gives_up_and_names_the_dump(site, monkeypatch):
     monkeypatch.setattr(_lock_attempts, "GIVE_UP_S", 0)
     site.session(DUMP, "pg_dump")
@@ -113,7 +113,6 @@ def test_migration_gives_up_and_names_the_dump(site, monkeypatch):
         migrate(ColumnAndIndex)
 
 
-@pytest.mark.slow
 def test_index_waits_for_a_dump_beyond_the_roles_timeouts(site, caplog):
     site.execute(GROW)
     dump = site.session(DUMP, "pg_dump")
@@ -177,7 +176,6 @@ def test_migration_joins_an_outer_transaction_and_keeps_its_settings(site):
     assert site.indexes() == [True]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("backwards", [False, True])
 def test_sqlmigrate_prints_functions_before_any_migration_has_run(site, backwards):
     sql = call_command("sqlmigrate", "coordination", "0051", backwards=backwards, stdout=StringIO())
@@ -210,7 +208,6 @@ def deployment_lock(site, monkeypatch):
     return hold
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("on_own_connection", [True, False])
 def test_both_containers_finish_under_an_advisory_lock(site, deployment_lock, on_own_connection):
     with deployment_lock(site.session("SELECT") if on_own_connection else connection):
@@ -229,7 +226,6 @@ def test_index_passes_the_snapshot_of_the_lock_holder(site, deployment_lock):
     assert site.indexes() == [True]
 
 
-@pytest.mark.slow
 def test_slow_index_under_an_advisory_lock_stops_with_advice(site, deployment_lock, monkeypatch):
     monkeypatch.setattr(_index_builds, "BLOCKING_BUILD_MS", 1)
     site.execute("; ".join([GROW] * 10))
@@ -244,7 +240,6 @@ def test_slow_index_under_an_advisory_lock_stops_with_advice(site, deployment_lo
     assert site.indexes() == [True]
 
 
-@pytest.mark.slow
 def test_stuck_build_of_a_killed_migrate_is_replaced(site, deployment_lock):
     sql = "CREATE INDEX CONCURRENTLY item_share ON item ((100 / n))"
     with ThreadPoolExecutor(1) as threads, deployment_lock(site.session("SELECT")):

@@ -27,7 +27,7 @@ from tests.support.databases import ALIASES, PREPARED, replaced_database
 from tests.support.scratch_databases import migrated_template
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 KEY = ("coordination", "0075_commit_records")
 
@@ -128,7 +128,7 @@ def unreachable(alias):
         yield
 
 
-@pytest.mark.sample(3)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("order", list(permutations(ALIASES)), ids="-".join)
 def test_first_reverse_finishes_and_imports_the_commits(order):
     for name, committed in (("undecided", 0), ("decided", 1), ("half", 2)):
@@ -147,6 +147,7 @@ def test_first_reverse_finishes_and_imports_the_commits(order):
     assert not any(map(has_records_table, ALIASES))
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("committed", [0, 1])
 @pytest.mark.parametrize(("alias", "down"), [("default", "bank_b"), ("bank_b", "default")])
 def test_reverse_refuses_while_a_member_is_down(alias, down, committed, monkeypatch):

@@ -13,7 +13,7 @@ from tests.support.adoption.tutorial_reader import readme_blocks
 from tests.support.scratch_databases import migrated_template, scratch_database
 from tests.support.supervisor.projects import ROOT, UserProject
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 README = (ROOT / "README.md").read_text()
 OURS = "coordination.routers.CoordinationRouter"
@@ -129,10 +129,8 @@ def check_is_participant(site, full_schema):
     assert schema == {row for row in full_schema if row[0] in names}
 
 
-@pytest.mark.sample(1)
-@pytest.mark.parametrize(
-    "router", [pytest.param("ByApp", marks=pytest.mark.core), "Nothing", "ByName"]
-)
+@pytest.mark.cases(ci=1)
+@pytest.mark.parametrize("router", ["ByApp", "Nothing", "ByName"])
 def test_readme_steps_commit_to_two_databases(site, router):
     site.configure(router)
     for command in re.findall(r"^\$ python manage.py (migrate.*)", README, re.MULTILINE):
@@ -145,7 +143,7 @@ def test_readme_steps_commit_to_two_databases(site, router):
         assert connection.execute("TABLE concord_witness").fetchall() == []
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("router", "target"),
     [
@@ -165,7 +163,7 @@ def test_database_that_is_listed_later_is_repaired(site, full_schema, router, ta
     assert "Repaired" not in site.migrate("billing")
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("router", ["Nothing", "OnlyModels"])
 def test_two_migrates_repair_the_coordinator_once(site, full_schema, router):
     site.configure(router, is_listed=False)
@@ -246,7 +244,7 @@ def test_advice_for_an_unlisted_database_works(site):
     site.check_example_commits()
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("earlier", [(), ("ByApp",), ("OnlyModels",)])
 def test_migrating_to_zero_leaves_nothing_after_the_routers_changed(site, earlier):
     site.configure(*earlier, is_listed=False)
@@ -258,7 +256,7 @@ def test_migrating_to_zero_leaves_nothing_after_the_routers_changed(site, earlie
     assert site.schema("billing") == set()
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("has_migrations", [True, False])
 def test_test_databases_share_a_commit(site, has_migrations):
     for entry in site.databases.values():

@@ -6,7 +6,6 @@ import sys
 from urllib.parse import urlsplit
 
 import psycopg
-import pytest
 
 from tests.support.scratch_databases import scratch_database
 
@@ -20,7 +19,6 @@ SELECT proname FROM pg_proc WHERE proname LIKE 'concord%'
 UNION SELECT relname FROM pg_class WHERE relname LIKE 'concord%'"""
 
 
-@pytest.mark.slow
 def test_migrating_to_zero_drops_every_table_and_function():
     server = os.environ["DATABASE_URL"]
     with scratch_database(server, f"removal_{os.getpid()}") as database:

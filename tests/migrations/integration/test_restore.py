@@ -14,6 +14,8 @@ from config.servers import binaries
 from tests.support.environment import missing
 from tests.support.scratch_databases import scratch_database
 
+pytestmark = pytest.mark.cases(oldest=1, newest="all")
+
 ROOT = Path(__file__).resolve().parents[3]
 FILL = """
 import django
@@ -54,7 +56,6 @@ def contents(url):
         }
 
 
-@pytest.mark.slow
 def test_data_only_dump_is_restored_whole():
     programs, server = binaries.postgresql(), os.environ["DATABASE_URL"]
     if not (programs / "pg_dump").exists():

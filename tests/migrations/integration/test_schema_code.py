@@ -78,7 +78,7 @@ def run_on_new_database(vendor, script):
         return json.loads(subprocess.check_output(command, input=arguments, text=True))
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("vendor", SCHEMAS)
 def test_new_database_equals_an_upgraded_one_without_rebuilding_models(vendor):
     upgraded = run_on_new_database(vendor, USE_RUN_PYTHON + MIGRATE)

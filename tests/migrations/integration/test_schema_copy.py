@@ -34,8 +34,6 @@ def describe_current_schema():
         return {re.sub(r"\b(public|copies)\.", "", part) for (part,) in cursor}
 
 
-@pytest.mark.core
-@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("private_database")
 def test_copy_equals_the_migrated_schema():

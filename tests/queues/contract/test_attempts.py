@@ -15,10 +15,11 @@ from coordination.queues.core.types import Capability, MessageState, SettleActio
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.core
+pytestmark = pytest.mark.cases(newest="rabbitmq", valkey="redis")
 
 
 @pytest.mark.guarantee(name="delivery")
+@pytest.mark.cases(quick="all")
 def test_dead_letter_keeps_id_body_headers_and_error(
     made: Callable[..., Queue], using: str
 ) -> None:
@@ -42,6 +43,7 @@ def test_rejected_message_is_dead_lettered_at_once(q: Queue) -> None:
 
 
 @pytest.mark.guarantee(name="delivery")
+@pytest.mark.cases(quick="all")
 def test_failed_message_stays_in_dead_letter_queue(made: Callable[..., Queue], using: str) -> None:
     q = made(max_attempts=1)
     q.publish("x")
@@ -71,6 +73,7 @@ def test_full_dead_letter_queue_accepts_dead_letters(
 
 
 @pytest.mark.guarantee(name="delivery")
+@pytest.mark.cases(quick="all")
 def test_expired_lease_redelivers_message_alone_as_suspect(
     made: Callable[..., Queue],
 ) -> None:
@@ -97,7 +100,7 @@ def test_released_suspect_stays_suspect(made: Callable[..., Queue]) -> None:
     assert one(q).suspect
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_postponed_suspect_lets_others_pass_and_keeps_its_attempt(
     made: Callable[..., Queue],
 ) -> None:
@@ -114,6 +117,7 @@ def test_postponed_suspect_lets_others_pass_and_keeps_its_attempt(
 
 
 @pytest.mark.guarantee(name="delivery")
+@pytest.mark.cases(quick="all")
 def test_poison_message_is_eventually_dead_lettered(made: Callable[..., Queue], using: str) -> None:
     q = made(visibility=0.03, max_attempts=3)
     id_ = q.publish("poison")

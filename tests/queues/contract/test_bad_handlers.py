@@ -61,8 +61,7 @@ def in_processes(tmp_path):
     return start
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_handler_that_holds_the_gil_keeps_its_lease(made, in_processes):
     q = made(visibility=3)
     q.publish("x")
@@ -80,11 +79,10 @@ def test_handler_that_holds_the_gil_keeps_its_lease(made, in_processes):
     ("crash", "words"),
     [
         (lambda: ctypes.string_at(0), "killed by signal 11"),
-        pytest.param(lambda: os._exit(3), "status 3", marks=pytest.mark.core),
+        (lambda: os._exit(3), "status 3"),
     ],
     ids=["segfault", "exit"],
 )
-@pytest.mark.slow
 @on_redis
 def test_crash_costs_no_other_message_an_attempt(made, in_processes, crash, words):
     q = made(max_attempts=2)
@@ -103,7 +101,7 @@ def test_crash_costs_no_other_message_an_attempt(made, in_processes, crash, word
     assert words in dead.error
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @on_each_inbox
 def test_timeout_kills_the_child_and_its_subprocess(made, in_processes, effects):
     q = made(max_attempts=1)
@@ -133,7 +131,6 @@ def is_zombie(pid):
         return True
 
 
-@pytest.mark.core
 @on_redis
 def test_child_settles_through_its_parent(made, in_processes):
     q = made()
@@ -149,8 +146,7 @@ def test_child_settles_through_its_parent(made, in_processes):
     assert (dead_letter(q).body, q.reserve(), q.stats().in_flight) == ("reject", [], 0)
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_children_end_with_their_parent_and_are_replaced_while_idle(q, tmp_path):
     def work(log):
         def handle(message):
@@ -177,7 +173,6 @@ def test_children_end_with_their_parent_and_are_replaced_while_idle(q, tmp_path)
     assert_all_exit(descendants)
 
 
-@pytest.mark.core
 @on_redis
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_hanging_handler_times_out_and_the_next_message_starts(made, in_processes, pool):
@@ -193,8 +188,7 @@ def test_hanging_handler_times_out_and_the_next_message_starts(made, in_processe
         go_on.set()
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_timeout_in_a_thread_fails_the_attempt_and_frees_its_slot(made):
     q = made(max_attempts=1)
     slow, _ = q.publish_many(["slow", "next"])
@@ -214,7 +208,7 @@ def test_timeout_in_a_thread_fails_the_attempt_and_frees_its_slot(made):
     assert "in hang" in traceback_of(q, slow)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @on_each_inbox
 def test_thread_that_has_timed_out_commits_nothing_and_blocks_no_writer(made, effects):
     q = made(max_attempts=1)
@@ -239,9 +233,8 @@ def test_thread_that_has_timed_out_commits_nothing_and_blocks_no_writer(made, ef
     assert effects.counts() == {"next": 1}
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", ["threads", "processes"])
-@pytest.mark.sample(1, of="using")
-@pytest.mark.slow
 def test_wait_for_the_database_does_not_count_toward_the_timeout(made, pool, tmp_path):
     q = made(max_attempts=1)
     q.publish("x")
@@ -273,7 +266,6 @@ def test_wait_for_the_database_does_not_count_toward_the_timeout(made, pool, tmp
 
 
 @pytest.mark.parametrize("using", [SQLITE], indirect=True)
-@pytest.mark.slow
 def test_atomic_handler_that_blocks_lease_renewal_costs_no_attempt(made, effects):
     q = made(visibility=1, max_attempts=1)
     q.publish_many(range(3))
@@ -287,8 +279,7 @@ def test_atomic_handler_that_blocks_lease_renewal_costs_no_attempt(made, effects
     assert (q.stats().totals.acked, q.stats().dead) == (3, 0)
 
 
-@pytest.mark.sample(1, of="using")
-@pytest.mark.slow
+@pytest.mark.cases(ci=1, of="using")
 def test_timeout_cancels_an_async_handler(made):
     q = made(max_attempts=1)
     q.publish("x")
@@ -305,8 +296,7 @@ def test_timeout_cancels_an_async_handler(made):
         assert cancelled.wait(DEADLINE_S)
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_consumer_ends_when_too_many_threads_are_stuck(q, monkeypatch):
     monkeypatch.setattr(workers, "STUCK_THREADS_MAX", 1)
     q.publish_many(range(5))
@@ -327,8 +317,7 @@ def make_suspects(q, *bodies):
     pass_time(q.declared.visibility_ms / 1000 + 0.1)
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_idle_threads_work_while_a_suspect_runs_and_another_waits(made):
     q = made(visibility=3, max_attempts=9)
     make_suspects(q, "long 1", "long 2")
@@ -351,8 +340,7 @@ def test_idle_threads_work_while_a_suspect_runs_and_another_waits(made):
     assert begun[-1][1] == 2
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_suspect_uses_up_no_attempts_in_another_queue_of_the_process(made, using, tmp_path):
     poisoned = made(visibility=4, max_attempts=3)
     healthy = queue(f"{poisoned.name}:healthy", using=using, visibility=4, max_attempts=2)
@@ -383,8 +371,7 @@ def test_suspect_uses_up_no_attempts_in_another_queue_of_the_process(made, using
     assert healthy.stats().dead == 0
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_last_attempts_and_a_suspect_do_not_wait_for_each_other(made, using):
     retried = made(visibility=3, max_attempts=3)
     single = queue(f"{retried.name}:single", using=using, max_attempts=1)
@@ -408,8 +395,7 @@ def test_last_attempts_and_a_suspect_do_not_wait_for_each_other(made, using):
                 go_on.set()
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_suspects_run_side_by_side_in_child_processes(made, tmp_path):
     q = made(visibility=3, max_attempts=3)
     make_suspects(q, 1, 2, 3)

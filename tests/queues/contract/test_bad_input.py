@@ -15,7 +15,7 @@ from tests.support.queues.consumption import one
 from tests.support.waiting import until
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize(
     ("body", "word"),
     [
@@ -35,14 +35,14 @@ def test_invalid_or_oversized_body_is_rejected(q: Queue, body: Any, word: str) -
     assert q.stats().held == 0
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_oversized_batch_is_rejected(q: Queue) -> None:
     with pytest.raises(InvalidArgument, match=r"65 messages.* 17030130 bytes"):
         q.publish_many(["x" * 262_000] * 65)
     assert q.stats().held == 0
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_publish_and_publish_many_reject_each_others_arguments(q: Queue) -> None:
     for written in ({"to": "ann"}, "ann", b"ann"):
         with pytest.raises(InvalidArgument, match=r"publish\(\)"):
@@ -52,7 +52,7 @@ def test_publish_and_publish_many_reject_each_others_arguments(q: Queue) -> None
     assert q.stats().held == 0
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize(
     ("options", "word", "capability"),
     [
@@ -91,7 +91,7 @@ def test_invalid_message_options_are_rejected(
     assert q.stats().held == 0
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize(
     ("given", "word"),
     [
@@ -123,20 +123,20 @@ def test_longest_name_has_a_usable_dead_letter_queue(using: str, name: str) -> N
     one(queue(f"{name}.dlq", using=using)).ack()
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize("name", ["", "a ", "a{b}", "x" * 201, True, None, "a*"])
 def test_invalid_names_are_rejected(using: str, name: Any) -> None:
     with pytest.raises(InvalidName):
         queue(name, using=using)
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_queue_cannot_be_its_own_dead_letter_queue(using: str, name: str) -> None:
     with pytest.raises(InvalidArgument, match="another queue"):
         queue(name, using=using, dead_letter=name)
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_invalid_counts_and_waits_are_rejected(q: Queue) -> None:
     picks = Capability.PICK in q.store.capabilities
     for call in (

@@ -13,6 +13,8 @@ from coordination.queues.stores import declaration_cache
 from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one
 from tests.support.waiting import pass_time
 
+pytestmark = pytest.mark.cases(newest="rabbitmq")
+
 
 def killed(q: Queue, number: int) -> None:
     for _ in range(number):

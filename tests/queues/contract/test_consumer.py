@@ -17,10 +17,11 @@ from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import DEADLINE_S, balanced, one
 from tests.support.waiting import pass_time, until
 
+pytestmark = pytest.mark.cases(newest="rabbitmq")
+
 
 @pytest.mark.guarantee(name="delivery")
-@pytest.mark.sample(2)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=2)
 def test_message_is_acked_if_handler_returns_and_retried_if_it_raises(q: Queue) -> None:
     done: list[tuple[int, int]] = []
 
@@ -39,8 +40,7 @@ def test_message_is_acked_if_handler_returns_and_retried_if_it_raises(q: Queue) 
     balanced(q)
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_reserves_no_more_than_concurrency(q: Queue) -> None:
     begun, go_on = threading.Semaphore(0), threading.Event()
 
@@ -77,7 +77,7 @@ def test_running_handlers_finish_before_shutdown(q: Queue) -> None:
     balanced(q)
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.needs(Capability.EXTEND)
 def test_lease_is_renewed_while_handler_runs(made: Callable[..., Queue]) -> None:
     q = made(visibility=2)
@@ -94,8 +94,7 @@ def test_lease_is_renewed_while_handler_runs(made: Callable[..., Queue]) -> None
     balanced(q)
 
 
-@pytest.mark.sample(2)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=2)
 def test_always_failing_handler_dead_letters_the_message(
     made: Callable[..., Queue], using: str
 ) -> None:
@@ -116,8 +115,7 @@ def test_always_failing_handler_dead_letters_the_message(
     balanced(q)
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.needs(Capability.EXTEND)
 def test_message_whose_lease_expired_runs_alone(made: Callable[..., Queue]) -> None:
     q = made(visibility=0.3)
@@ -144,8 +142,7 @@ def test_message_whose_lease_expired_runs_alone(made: Callable[..., Queue]) -> N
     balanced(q)
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_system_exit_in_handler_is_a_failed_attempt(q: Queue) -> None:
     seen: list[int] = []
 
@@ -167,8 +164,7 @@ class Unprintable(Exception):
         raise RuntimeError("no words")
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=2)
 @pytest.mark.parametrize(
     ("error", "told"),
     [
@@ -196,8 +192,7 @@ def test_unprintable_exception_is_a_failed_attempt(
     assert told in one(queue(f"{q.name}.dlq", using=using)).error
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_handler_returning_a_coroutine_fails(made: Callable[..., Queue], using: str) -> None:
     q = made(max_attempts=1)
 
@@ -219,7 +214,7 @@ def test_conflicting_declaration_raises_instead_of_retrying(
     assert one(made()).attempts == 1
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.needs(Capability.REPEATABLE_STEPS)  # RabbitMQ keeps retry state in this process
 def test_message_reserved_during_outage_is_processed_afterwards(
     made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
@@ -244,8 +239,7 @@ def test_message_reserved_during_outage_is_processed_afterwards(
     assert done == [1]
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_message_processed_during_outage_is_acked_afterwards(
     made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -266,8 +260,7 @@ def test_message_processed_during_outage_is_acked_afterwards(
     assert q.stats().dead == 0
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_shutdown_completes_when_settling_keeps_failing(
     made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -284,8 +277,7 @@ def test_shutdown_completes_when_settling_keeps_failing(
         assert begun.wait(DEADLINE_S)
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_message_waiting_to_run_alone_is_not_started_after_stop(made: Callable[..., Queue]) -> None:
     q = made(visibility=0.3)
     q.publish("suspect")
@@ -307,8 +299,7 @@ def test_message_waiting_to_run_alone_is_not_started_after_stop(made: Callable[.
     assert q.stats().in_flight == 0
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=2)
 def test_sigterm_stops_consumer_and_restores_signal_handler(q: Queue) -> None:
     before = signal.getsignal(signal.SIGTERM)
     done: list[object] = []

@@ -10,7 +10,8 @@ from coordination.queues.api import Queue
 from coordination.queues.core.types import Capability
 from tests.support.queues.consumption import balanced
 
-pytestmark = pytest.mark.core
+pytestmark = pytest.mark.cases(quick="all", newest="all", valkey="redis")
+
 
 ALSO_ON_CLUSTER = True
 

@@ -28,6 +28,7 @@ def with_keys(settings, using, name):
     return switch
 
 
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("key_ids", [(), ("a",)], ids=["off", "on"])
 def test_store_holds_clear_values_only_without_keys(with_keys, key_ids):
     q = with_keys(*key_ids)
@@ -118,7 +119,6 @@ def test_copied_or_damaged_message_is_kept_and_not_delivered(with_keys, using, n
     until(lambda: target.stats().dead == 1)
 
 
-@pytest.mark.core(1)
 def test_missing_key_blocks_no_other_message_and_loses_none(with_keys):
     with_keys("a", max_attempts=2).publish("needs a")
     with_keys().publish("clear")
@@ -149,8 +149,7 @@ def test_consume_skips_and_areserve_reports_an_unreadable_message(with_keys):
     assert message.body == 3
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("key_ids", [(), ("a",)], ids=["off", "on"])
 def test_log_quotes_the_handlers_error_only_without_keys(with_keys, caplog, key_ids):
     q = with_keys(*key_ids, max_attempts=1)

@@ -39,7 +39,7 @@ def is_empty(q):
 
 
 @pytest.mark.guarantee(name="delivery")
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 def test_redelivered_message_takes_effect_once(q, effects):
     q.publish("x")
     first = one(q)
@@ -56,7 +56,6 @@ def test_redelivered_message_takes_effect_once(q, effects):
 
 
 @pytest.mark.guarantee(name="delivery")
-@pytest.mark.core
 @pytest.mark.parametrize("using", ["redis"], indirect=True)
 def test_message_is_not_acked_while_another_attempt_can_roll_back(q, effects, threads):
     q.publish("x")
@@ -87,7 +86,7 @@ def test_message_is_not_acked_while_another_attempt_can_roll_back(q, effects, th
     assert effects.counts() == {"again": 1}
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @on_each_inbox
 def test_record_lasts_over_a_year_until_the_ack_and_then_for_op_id_ttl(made, effects, settings):
     settings.COORDINATION = settings.COORDINATION | {"OP_ID_TTL": timedelta(days=3)}
@@ -110,8 +109,7 @@ def test_record_lasts_over_a_year_until_the_ack_and_then_for_op_id_ttl(made, eff
     assert effects.counts() == {"x": 1}
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_message_that_returns_after_its_commit_is_acked_without_running(made, effects, tmp_path):
     q = made(visibility=1)
     q.publish("x")
@@ -130,13 +128,14 @@ def test_message_that_returns_after_its_commit_is_acked_without_running(made, ef
     assert (effects.counts(), is_empty(q)) == ({"x": 1}, True)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("using", "failure"),
     [
         # Each store redelivers once. The kind of failure matters only to the client.
-        pytest.param("redis", "raise", marks=pytest.mark.core),
+        ("redis", "raise"),
         ("rabbitmq", "reject"),
-        pytest.param("postgresql", "nack", marks=pytest.mark.core),
+        ("postgresql", "nack"),
         (SQLITE, "caught error"),
         ("redis", "caught error"),
         ("redis", "ack, then raise"),
@@ -144,7 +143,6 @@ def test_message_that_returns_after_its_commit_is_acked_without_running(made, ef
     ],
     indirect=["using"],
 )
-@pytest.mark.slow
 def test_failed_attempt_leaves_nothing_and_can_be_redriven(made, using, effects, failure):
     q, later = made(max_attempts=1), queue(f"{made(max_attempts=1).name}:next", using=using)
     q.publish("x")
@@ -175,8 +173,7 @@ def test_failed_attempt_leaves_nothing_and_can_be_redriven(made, using, effects,
     assert effects.counts() == {"x": 1}
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_error_that_postgresql_remembers_is_not_taken_for_a_commit(made):
     q = made(max_attempts=1)
     q.publish("x")
@@ -190,8 +187,7 @@ def test_error_that_postgresql_remembers_is_not_taken_for_a_commit(made):
     assert "was rolled back" in one(queue(f"{q.name}.dlq", using=q.store.alias)).error
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_failing_commit_hook_does_not_dead_letter_a_message_that_took_effect(made, effects):
     q = made(max_attempts=1)
     q.publish("x")
@@ -205,7 +201,7 @@ def test_failing_commit_hook_does_not_dead_letter_a_message_that_took_effect(mad
     assert (q.stats().held, q.stats().dead) == (0, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @on_each_publish_path
 def test_async_handler_writes_and_publishes_in_the_transaction(made, using, effects):
     q = made()
@@ -227,7 +223,7 @@ def test_async_handler_writes_and_publishes_in_the_transaction(made, using, effe
     assert (effects.counts(), len(errors)) == ({"2": 1}, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @on_each_inbox
 def test_two_attempts_at_once_commit_one(made, effects):
     q = made(visibility=2)
@@ -253,8 +249,7 @@ def test_two_attempts_at_once_commit_one(made, effects):
     assert (effects.counts(), q.stats().dead) == ({"x": 1}, 0)
 
 
-@pytest.mark.sample(1, of="using")
-@pytest.mark.slow
+@pytest.mark.cases(ci=1, of="using")
 def test_transaction_of_a_frozen_consumer_is_ended(made, using, tmp_path):
     q = made(visibility=2, max_attempts=2)
     q.publish("x")
@@ -277,7 +272,7 @@ def test_transaction_of_a_frozen_consumer_is_ended(made, using, tmp_path):
     assert attempts == [2]
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_op_id_that_is_used_again_after_its_time_is_a_new_message(q, effects, settings):
     settings.COORDINATION = settings.COORDINATION | {"OP_ID_TTL": 3600}
     q.publish("x", op_id="daily report")
@@ -295,7 +290,7 @@ def test_op_id_that_is_used_again_after_its_time_is_a_new_message(q, effects, se
     assert (run(), run()) == (2, 2)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @on_each_inbox
 def test_consumer_deletes_only_expired_records(q, effects):
     q.publish_many(range(3))
@@ -308,8 +303,7 @@ def test_consumer_deletes_only_expired_records(q, effects):
     assert [each.pk for each in records] == [kept]
 
 
-@pytest.mark.sample(1, of="using")
-@pytest.mark.slow
+@pytest.mark.cases(ci=1, of="using")
 def test_database_outage_uses_no_attempt(made, caplog):
     q = made(max_attempts=1)
     q.publish("x")
@@ -326,7 +320,7 @@ def test_database_outage_uses_no_attempt(made, caplog):
     assert attempts == [1]
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_database_without_the_table_is_rejected_at_the_start(q, tmp_path):
     empty = {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "empty", "OPTIONS": {}}
     connections.settings["empty"] = connections.settings["default"] | empty
@@ -338,7 +332,7 @@ def test_database_without_the_table_is_rejected_at_the_start(q, tmp_path):
         del connections["empty"], connections.settings["empty"]
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 @pytest.mark.parametrize(
     ("options", "words"),
     [
@@ -355,8 +349,7 @@ def test_invalid_option_is_rejected(q, options, words):
         q.run(print, **options)
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_timeout_in_a_commit_hook_does_not_dead_letter_the_message(made):
     q = made(max_attempts=1)
     q.publish("paid")

@@ -24,6 +24,7 @@ def step(q: Queue) -> ReserveResult:
     return q.store.reserve(q.declared, op="step", count=1, result_ttl_ms=1_000)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("options", [{}, {"group": "g"}], ids=["plain", "one group"])
 def test_one_store_call_deletes_a_bounded_number(q: Queue, options: dict[str, Any]) -> None:
     fill(q, 3_000, **options)

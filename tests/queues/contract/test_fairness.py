@@ -15,7 +15,7 @@ from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.waiting import pass_time, until
 
-pytestmark = [pytest.mark.core, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 DELAY_MS = 10
 DELAY_S = DELAY_MS / 1000
@@ -39,6 +39,7 @@ def bodies(messages):
 
 
 @pytest.mark.guarantee(name="delivery")
+@pytest.mark.cases(quick="all")
 def test_failing_and_postponed_messages_overtake_a_ready_one_at_most_once(made):
     q = made(max_attempts=100)
     first_round = q.publish_many(["postpone", "fail"] * 4 + ["ordinary"])
@@ -168,6 +169,7 @@ def test_postponed_message_is_due_after_the_requested_delay(q):
 
 
 @pytest.mark.guarantee(name="delivery")
+@pytest.mark.cases(quick="all")
 @pytest.mark.needs(Capability.GROUPS)
 def test_postponed_message_holds_up_only_its_group(q):
     q.publish_many([Message("postponed", group="ann"), Message("second", group="ann")])
@@ -181,7 +183,7 @@ def test_postponed_message_holds_up_only_its_group(q):
     assert q.stats().held == 3
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_two_consumers_take_a_thousand_postponed_messages_in_turn(q):
     q.publish_many(range(1000))
     calls = []

@@ -9,7 +9,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("using", "point", "committed", "unacked"),
     [

@@ -6,7 +6,7 @@ from coordination.queues.client import lease_renewal
 from tests.support.queues.consumption import one
 from tests.support.slow_replies import delay_replies
 
-pytestmark = [pytest.mark.core, pytest.mark.parametrize("using", ["redis"], indirect=True)]
+pytestmark = pytest.mark.parametrize("using", ["redis"], indirect=True)
 
 VISIBILITY_S = 300
 

@@ -6,7 +6,7 @@ from coordination import Message
 from coordination.queues.core.types import Capability
 from tests.support.queues.consumption import one
 
-pytestmark = [pytest.mark.needs(Capability.PEEK), pytest.mark.core]
+pytestmark = pytest.mark.needs(Capability.PEEK)
 
 
 def test_locate_agrees_with_a_scan(q):

@@ -12,7 +12,7 @@ from coordination.queues.core.types import Capability
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.core
+pytestmark = pytest.mark.cases(quick=1, newest="rabbitmq", valkey="redis")
 
 
 def test_same_op_id_on_two_queues_keeps_both_dead_letters(name: str, using: str) -> None:

@@ -14,10 +14,10 @@ from coordination.queues.core.types import Capability, MessageState
 from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one
 from tests.support.waiting import pass_time, until
 
-pytestmark = pytest.mark.core
+pytestmark = pytest.mark.cases(newest="rabbitmq")
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.needs(Capability.DELAY)
 def test_delayed_message_is_delivered_when_due(q: Queue) -> None:
     q.publish("later", delay=2)
@@ -93,7 +93,7 @@ def test_expired_message_is_deleted_and_counted(q: Queue) -> None:
     balanced(q)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.needs(Capability.EXPIRY)
 def test_large_expired_backlog_is_never_delivered(q: Queue) -> None:
     for _ in range(3):
@@ -105,7 +105,7 @@ def test_large_expired_backlog_is_never_delivered(q: Queue) -> None:
     balanced(q)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.needs(Capability.EXPIRY, Capability.GROUPS)
 def test_group_continues_after_large_expired_backlog(q: Queue) -> None:
     for _ in range(3):
@@ -116,8 +116,7 @@ def test_group_continues_after_large_expired_backlog(q: Queue) -> None:
     balanced(q)
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=2)
 def test_repeated_reserve_of_settled_messages_does_not_spin(q: Queue) -> None:
     q.publish("x")
     (message,) = q.reserve(op_id="a", wait=DEADLINE_S)
@@ -127,7 +126,7 @@ def test_repeated_reserve_of_settled_messages_does_not_spin(q: Queue) -> None:
     assert time.process_time() - begun < 0.3
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.needs(Capability.EXPIRY)
 def test_in_flight_message_does_not_expire(q: Queue) -> None:
     q.publish("x", expires=2)
@@ -137,7 +136,7 @@ def test_in_flight_message_does_not_expire(q: Queue) -> None:
     balanced(q)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.needs(Capability.EXPIRY, Capability.GROUPS)
 def test_group_continues_after_first_message_expires(q: Queue) -> None:
     q.publish("x", group="g", expires=0.05, delay=0.5)
@@ -165,8 +164,7 @@ def test_full_queue_rejects_the_whole_batch(made: Callable[..., Queue]) -> None:
     balanced(q)
 
 
-@pytest.mark.sample(3)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=3)
 @pytest.mark.needs(Capability.MAX_LENGTH, Capability.EXPIRY, Capability.GROUPS)
 @pytest.mark.parametrize("options", [{}, {"group": "g"}], ids=["plain", "of a group"])
 @pytest.mark.parametrize("coming", [{}, {"priority": 1}], ids=["then plain", "then with priority"])

@@ -17,7 +17,10 @@ from tests.support.queues.consumer_thread import running
 from tests.support.queues.effects import Effects
 from tests.support.waiting import DEADLINE_S, pass_time, until
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(newest="rabbitmq"),
+]
 on_redis = pytest.mark.parametrize("using", ["redis"], indirect=True)
 on_postgresql = pytest.mark.parametrize("using", ["postgresql"], indirect=True)
 
@@ -31,7 +34,6 @@ def short_pauses(monkeypatch):
 
 
 @on_redis
-@pytest.mark.core(1)
 @pytest.mark.parametrize("kind", ["read-only", "stopped"])
 def test_handler_is_not_called_again_until_its_database_is_back(made, effects, kind, caplog):
     q = made(max_attempts=2)
@@ -54,7 +56,6 @@ def test_handler_is_not_called_again_until_its_database_is_back(made, effects, k
 
 
 @on_redis
-@pytest.mark.core
 def test_single_attempt_is_not_repeated_and_holds_back_the_rest(made, effects):
     q = made(max_attempts=1)
     q.publish_many(list("abcde"))
@@ -75,7 +76,6 @@ def test_single_attempt_is_not_repeated_and_holds_back_the_rest(made, effects):
 
 
 @on_redis
-@pytest.mark.core
 def test_message_that_causes_outages_uses_an_attempt_after_the_free_ones(made, monkeypatch):
     monkeypatch.setattr(outage_rules, "FREE_OUTAGES", 2)
     q = made(max_attempts=2, backoff=0.01)
@@ -100,6 +100,7 @@ def test_message_that_causes_outages_uses_an_attempt_after_the_free_ones(made, m
     assert (calls, q.stats().dead) == ([1, 1, 1, 2], 1)
 
 
+@pytest.mark.cases(ci=1)
 @on_redis
 @pytest.mark.parametrize("atomic", [True, False])
 def test_full_database_is_confirmed_by_a_trial_write(made, effects, atomic):
@@ -125,8 +126,8 @@ def run_body(alias, message):
         Effects(alias).execute(message.body)
 
 
+@pytest.mark.cases(ci=1)
 @on_redis
-@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("sql", "pool"),
     [
@@ -178,7 +179,7 @@ def lose_first_reply(store, monkeypatch, meanwhile):
     monkeypatch.setattr(owner, name, lose)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.parametrize("count", [1, 2])  # Redis stores several messages as a block
 def test_reserve_whose_reply_is_lost_for_a_whole_lease(made, store, count, monkeypatch):
     monkeypatch.setattr(consumer, "GRACE_S", 0.1)
@@ -191,7 +192,7 @@ def test_reserve_whose_reply_is_lost_for_a_whole_lease(made, store, count, monke
     assert attempts == [1] * count
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=1)
 def test_stopping_consumer_releases_the_messages_of_a_lost_reply(made, store, monkeypatch):
     monkeypatch.setattr(consumer, "LAST_RECOVERY_MS", int(DEADLINE_S * 1000))
     q = made(max_attempts=1, visibility=600)

@@ -15,7 +15,10 @@ from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import one
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(newest="rabbitmq"),
+]
 
 
 def decide(effects, folder, message):
@@ -46,7 +49,7 @@ def run_both(made, effects, folder, kind, **options):
     assert q.stats().held == 0
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=2)
 @pytest.mark.parametrize("kind", ["threads", "processes", "async"])
 def test_postpone_and_reject(made, effects, tmp_path, kind, caplog):
     run_both(made, effects, tmp_path, kind)
@@ -55,14 +58,14 @@ def test_postpone_and_reject(made, effects, tmp_path, kind, caplog):
         assert logged_errors(caplog) == ["Reject"]
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("kind", ["threads", "processes", "async"])
 def test_atomic_handler_rolls_back_for_both(made, effects, tmp_path, kind):
     run_both(made, effects, tmp_path, kind, atomic=effects.alias)
     assert effects.counts() == {"later 1": 1}
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 def test_longest_delay_is_accepted(q):
     q.publish("x")
 
@@ -73,7 +76,7 @@ def test_longest_delay_is_accepted(q):
         until(lambda: q.stats().delayed == 1)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.needs(Capability.GROUPS)
 def test_group_waits_for_its_postponed_message(q):
     q.publish("first", group="ann")
@@ -90,7 +93,6 @@ def test_group_waits_for_its_postponed_message(q):
     assert calls == ["first", "first", "first", "second"]
 
 
-@pytest.mark.core(1)
 @pytest.mark.parametrize("using", ["redis"], indirect=True)
 @pytest.mark.parametrize("is_async", [False, True])
 def test_busy_lock_holds_no_thread_and_uses_no_attempt(made, is_async, monkeypatch, caplog):

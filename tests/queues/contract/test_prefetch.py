@@ -22,6 +22,8 @@ from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one
 from tests.support.queues.store_calls import QueueCallLog
 from tests.support.waiting import pass_time, until
 
+pytestmark = pytest.mark.cases(newest="rabbitmq")
+
 HOLD_S = consumer.HOLD_S
 
 
@@ -51,8 +53,7 @@ def run_until(q: Queue, handler: Callable[[Delivery], object], *, calls: int) ->
     assert len(seen) == calls
 
 
-@pytest.mark.sample(2)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=2)
 def test_fast_handler_gets_batches_in_order(q: Queue, calls: QueueCallLog) -> None:
     done: list[int] = []
     q.publish_many(range(300))
@@ -66,8 +67,7 @@ def test_fast_handler_gets_batches_in_order(q: Queue, calls: QueueCallLog) -> No
     balanced(q)
 
 
-@pytest.mark.sample(2)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=2)
 def test_threads_ack_their_batch_in_one_call(
     q: Queue, calls: QueueCallLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -85,8 +85,7 @@ def test_threads_ack_their_batch_in_one_call(
     balanced(q)
 
 
-@pytest.mark.sample(2)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=2)
 def test_messages_that_finish_during_an_ack_share_the_next_call(q, monkeypatch):
     monkeypatch.setattr(prefetch_rules, "SHARED_ACK_S", 0)
     monkeypatch.setattr(prefetch_rules, "PREFETCH_WORK_S", 0)
@@ -114,8 +113,7 @@ def test_messages_that_finish_during_an_ack_share_the_next_call(q, monkeypatch):
     assert len(sizes) <= 5
 
 
-@pytest.mark.sample(2)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=2)
 def test_slow_handler_holds_back_no_ack_of_its_batch(q: Queue) -> None:
     go_on = threading.Event()
     q.publish_many(range(4))
@@ -127,7 +125,7 @@ def test_slow_handler_holds_back_no_ack_of_its_batch(q: Queue) -> None:
     balanced(q)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 def test_slow_handler_gets_one_message_at_a_time(
     q: Queue, calls: QueueCallLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -173,8 +171,7 @@ def test_stop_releases_prefetched_messages_without_an_attempt(q: Queue) -> None:
     balanced(q)
 
 
-@pytest.mark.slow
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 def test_failure_or_own_settlement_affects_only_its_message(q: Queue, using: str) -> None:
     seen: list[tuple[int, int]] = []
 
@@ -195,8 +192,7 @@ def test_failure_or_own_settlement_affects_only_its_message(q: Queue, using: str
     balanced(q)
 
 
-@pytest.mark.core(1)
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.needs(Capability.GROUPS)
 def test_groups_stay_in_order(q: Queue) -> None:
     done: list[int] = []
@@ -207,7 +203,7 @@ def test_groups_stay_in_order(q: Queue) -> None:
         assert [n for n in done if n % 12 == group] == list(range(group, 96, 12))
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.needs(Capability.EXPIRY)
 def test_message_that_could_expire_while_waiting_is_not_prefetched(
     q: Queue, calls: QueueCallLog, monkeypatch: pytest.MonkeyPatch
@@ -219,8 +215,7 @@ def test_message_that_could_expire_while_waiting_is_not_prefetched(
     assert held == [1] * 6
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.needs(Capability.EXPIRY)
 def test_message_does_not_start_if_its_lease_expired_during_a_release(
     made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
@@ -246,7 +241,7 @@ def test_message_does_not_start_if_its_lease_expired_during_a_release(
     assert sorted(here + elsewhere) == [0, 1, 2]
 
 
-@pytest.mark.sample(3)
+@pytest.mark.cases(ci=1)
 def test_last_attempt_is_not_held_while_another_handler_runs(
     made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -271,8 +266,7 @@ def test_last_attempt_is_not_held_while_another_handler_runs(
     assert sorted(attempts) == [1] * 21 + [2] * 3
 
 
-@pytest.mark.slow
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.parametrize("max_attempts", [1, 2])
 def test_crash_dead_letters_only_the_message_that_caused_it(
     made: Callable[..., Queue], using: str, tmp_path: Path, max_attempts: int
@@ -300,8 +294,7 @@ def test_crash_dead_letters_only_the_message_that_caused_it(
     assert dead.queue.reserve() == []
 
 
-@pytest.mark.sample(2)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=2)
 def test_next_batch_is_reserved_while_one_runs_and_released_at_a_stop(
     made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -333,8 +326,7 @@ def test_next_batch_is_reserved_while_one_runs_and_released_at_a_stop(
     balanced(q)
 
 
-@pytest.mark.sample(1)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 def test_nothing_is_reserved_ahead_if_a_crash_could_dead_letter_it(
     q: Queue, calls: QueueCallLog
 ) -> None:
@@ -350,8 +342,7 @@ def test_nothing_is_reserved_ahead_if_a_crash_could_dead_letter_it(
     assert is_in_latest == [True]
 
 
-@pytest.mark.slow
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=1)
 def test_kill_during_a_backlog_repeats_no_more_than_the_limit(
     made: Callable[..., Queue], tmp_path: Path
 ) -> None:
@@ -376,8 +367,7 @@ def test_kill_during_a_backlog_repeats_no_more_than_the_limit(
     assert 1 <= sum(each.attempts == 2 for each in rest) <= 1 + 128
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 def test_unsent_acks_hold_back_further_batches(
     q: Queue, calls: QueueCallLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:

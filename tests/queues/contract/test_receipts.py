@@ -19,7 +19,6 @@ ALSO_ON_CLUSTER = True
 pytestmark = pytest.mark.needs(Capability.REJECTS_STALE_RECEIPTS)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("verb", ["ack", "nack", "reject", "extend"])
 def test_stale_receipt_is_rejected_and_changes_nothing(
     made: Callable[..., Queue], verb: str
@@ -82,7 +81,7 @@ def test_repeated_reserve_returns_same_messages(q: Queue, store: QueueStore) -> 
     assert [each.id for each in left] == [each.id for each in first[1:]]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.needs(Capability.EXTEND, Capability.PORTABLE_RECEIPTS)
 def test_repeated_reserve_renews_its_leases(made: Callable[..., Queue]) -> None:
     q = made(visibility=3)
@@ -100,7 +99,7 @@ def test_repeated_reserve_renews_its_leases(made: Callable[..., Queue]) -> None:
 
 
 @pytest.mark.guarantee(name="idempotency")
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 def test_op_id_publishes_once(q: Queue) -> None:
     first = q.publish({"n": 1}, op_id="task-1")
     assert q.publish({"n": 1}, op_id="task-1") == first

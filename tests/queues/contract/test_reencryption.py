@@ -145,8 +145,7 @@ def test_outbox_is_encrypted_and_rewritten(settings, name):
     assert one(queue(name, using="redis")).headers == {"h": MARKER}
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.needs(Capability.PEEK)
 @pytest.mark.parametrize("count", [120, pytest.param(3000, marks=pytest.mark.soak)])
 def test_keys_rotate_under_load(settings, using, name, scan, threads, count):

@@ -12,7 +12,6 @@ from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),
-    pytest.mark.slow,
     pytest.mark.parametrize("using", ["redis"], indirect=True),
 ]
 
@@ -23,7 +22,6 @@ def _short_delays(monkeypatch):
     monkeypatch.setattr(busy_locks, "HELPER_DELAY_MAX_S", 0)
 
 
-@pytest.mark.core(1)
 @pytest.mark.parametrize("is_async", [False, True])
 def test_uncounted_attempt_waits_for_its_own_lease_and_skips_others(made, is_async):
     q = made(max_attempts=1)

@@ -22,8 +22,7 @@ def send(delivery):
         raise ValueError(delivery.body) from error
 
 
-@pytest.mark.sample(2)
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=2)
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_attempts_are_saved_encrypted_and_logged_without_values(settings, using, name, caplog):
     use_keys(settings, "a")

@@ -30,7 +30,6 @@ def without_polling(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coordination.queues.stores.rabbitmq.store.POLL_AFTER_MS", 60_000)
 
 
-@pytest.mark.core(1)
 @pytest.mark.usefixtures("without_polling")
 def test_waiter_is_woken_by_publish(q: Queue, threads: ThreadPoolExecutor) -> None:
     q.publish("warm")
@@ -74,8 +73,7 @@ def test_consume_releases_unyielded_messages_and_ends_when_idle(q: Queue) -> Non
     balanced(q)
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_consume_counts_no_attempt_for_expired_prefetched_messages(
     made: Callable[..., Queue],
 ) -> None:
@@ -108,8 +106,7 @@ async def test_async_publish_reserve_and_settle(q: Queue) -> None:
     await second.aack()
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("without_polling")
 async def test_cancelled_waiters_do_not_swallow_notifications(
     q: Queue, threads: ThreadPoolExecutor
@@ -133,8 +130,7 @@ async def test_cancelled_waiters_do_not_swallow_notifications(
         await asyncio.wait_for(asyncio.wrap_future(waiting), SOON_S)
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("without_polling")
 async def test_cancelled_waiter_passes_its_notification_on(q: Queue) -> None:
     await q.apublish("warm")

@@ -34,7 +34,7 @@ from tests.support.waiting import pass_time
 
 __all__ = ["_django_db_helper"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 SECONDS = 5.0
 VISIBILITY_S = 0.5
@@ -68,7 +68,7 @@ def _restart(request: pytest.FixtureRequest, servers: Servers, using: str) -> No
         connections.close_all()
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("store", "fault"),
     [

@@ -17,11 +17,7 @@ from tests.support.databases import ALIASES
 from tests.support.queues import agents
 from tests.support.waiting import pass_time, until
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(900),
-    pytest.mark.django_db(transaction=True, databases=ALIASES),
-]
+pytestmark = [pytest.mark.timeout(900), pytest.mark.django_db(transaction=True, databases=ALIASES)]
 
 MESSAGES, VISIBILITY_S = 5_000, 2
 FAULTS = ("kill", "freeze", "kill", "restart", "freeze", "kill")
@@ -78,7 +74,7 @@ class Chain:
         return not any(each.stats().held for each in self.steps)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("atomic", [True, False])
 @pytest.mark.parametrize(
     "technology",

@@ -28,10 +28,7 @@ from tests.support.queues.consumption import balanced, one
 from tests.support.queues.stores import SQLITE
 from tests.support.waiting import pass_time
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.django_db(transaction=True, databases=ALIASES),
-]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 SECONDS = 6.0
 VISIBILITY_S = 0.5
@@ -76,7 +73,7 @@ def disturbed(servers: Servers, fault: str, victim: Agent) -> None:
                 pass_time(0.5)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("technology", "fault"),
     [
@@ -120,6 +117,7 @@ def test_no_message_is_lost_or_acked_twice(
     check(q, using, [*agents, Agent(0, log, ended=True)])
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("technology", ["postgresql", "sqlite"])
 def test_consumer_killed_before_ack_loses_nothing(
     request: pytest.FixtureRequest, tmp_path: Path, technology: str

@@ -171,6 +171,7 @@ def test_exactly_the_committed_work_is_done(request, tmp_path, bank, own_servers
         assert workload.wait(300) == 0, f"seed {seed}: the captured stderr names the differences"
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("acks", GUIDE_OPTIONS)
 @pytest.mark.parametrize(
     ("pool", "rounds"),

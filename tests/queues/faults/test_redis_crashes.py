@@ -30,6 +30,8 @@ from tests.support.queues.agents import (
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.waiting import pass_time, until
 
+pytestmark = pytest.mark.cases(newest="all", valkey="all")
+
 SECONDS = 6.0
 VISIBILITY_S = 0.5
 
@@ -70,8 +72,7 @@ def check(own: OwnRedis, q: Queue, agents: list[Agent]) -> None:
     assert stats.totals.published == stats.totals.acked == published
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("fault", ["kill", "stop", "restart", "freeze"])
 def test_no_message_is_lost_or_acked_twice(own: OwnRedis, tmp_path: Path, fault: str) -> None:
     name, chance, number = "work", random.Random(fault), count()
@@ -117,6 +118,8 @@ def test_no_message_is_lost_or_acked_twice(own: OwnRedis, tmp_path: Path, fault:
     ("operation", "cut_in"), [("publish", b"HSET"), ("reserve", b"HSET"), ("reserve", b"EXEC")]
 )
 def test_script_that_a_crash_cut_in_the_log_is_never_applied_in_part(own, operation, cut_in):
+    with own.client() as client:
+        client.set("file", 1)  # Redis 7.0 takes a log with this line for a manifest.
     q = queue("work")
     confirmed = q.publish_many(range(20))
     if operation == "publish":
@@ -137,7 +140,6 @@ def test_script_that_a_crash_cut_in_the_log_is_never_applied_in_part(own, operat
     balanced(q)
 
 
-@pytest.mark.slow
 def test_poison_message_costs_other_messages_at_most_one_attempt(
     own: OwnRedis, tmp_path: Path
 ) -> None:

@@ -223,7 +223,6 @@ def test_dead_letter_is_requeued_or_discarded(q: Queue) -> None:
     assert (q.stats().ready, q.stats().dead) == (1, 0)
 
 
-@pytest.mark.slow
 def test_unreachable_store_is_reported(q: Queue, freeze_redis: Callable[[], None]) -> None:
     row, by = record(q.name, ready=1), signed_in(queue_operator())
     freeze_redis()

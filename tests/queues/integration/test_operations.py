@@ -99,7 +99,7 @@ def test_redrive_requeues_dead_letters(q: Queue) -> None:
     assert (stats.ready, stats.dead) == (30, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_redrive_fails_if_dead_letter_queue_is_removed(q: Queue) -> None:
     dead_letter(q, STEP_SIZE + 1)
     wanted = request_for(q, BulkAction.REDRIVE)
@@ -189,7 +189,7 @@ def test_stopped_operation_shows_progress_and_can_resume(q: Queue) -> None:
     assert (ended.state, ended.done, q.stats().ready) == (BulkState.DONE, 2 * STEP_SIZE, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_redrive_into_full_queue_waits_and_continues(using: str) -> None:
     q = queue(f"op:{secrets.token_hex(5)}", using=using, max_length=STEP_SIZE + 10)
     dead_letter(q, STEP_SIZE + 10)
@@ -238,7 +238,6 @@ def test_invalid_request_is_rejected_and_not_saved(
     assert redis_queue.stats().ready == 1
 
 
-@pytest.mark.slow
 def test_outage_during_first_step_is_recorded(
     redis_queue: Queue, freeze_redis: Callable[[], None]
 ) -> None:
@@ -253,7 +252,6 @@ def test_outage_during_first_step_is_recorded(
     assert row.done == 0
 
 
-@pytest.mark.slow
 def test_outage_during_later_step_postpones_the_operation(
     redis_queue: Queue, freeze_redis: Callable[[], None]
 ) -> None:
@@ -318,7 +316,6 @@ def test_rabbitmq_operation_stops_after_an_abandoned_step(rabbitmq_queues: str) 
             call()
 
 
-@pytest.mark.slow
 def test_next_sweeper_continues_after_one_is_killed_mid_step(
     postgresql_queues: str, process_environment: dict[str, str], tmp_path: Path
 ) -> None:

@@ -13,6 +13,8 @@ from asgiref.sync import async_to_sync, sync_to_async
 from coordination.queues.client.interruption import AttemptInterruption
 from tests.support.waiting import apass_time, until
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 tenant = ContextVar("tenant", default=None)
 
 

@@ -4,8 +4,6 @@ import os
 import subprocess
 import sys
 
-import pytest
-
 # Python clears the globals of the modules that are still referenced, in reverse import order.
 PROGRAM = """
 from gevent import monkey
@@ -20,7 +18,6 @@ os.kept = opener.open(None, timeout_s=30, until=time.monotonic() + 30)
 """
 
 
-@pytest.mark.slow
 def test_a_gevent_connection_may_outlive_the_modules():
     command = [sys.executable, "-c", PROGRAM, os.environ["REDIS_URL"]]
 

@@ -4,6 +4,10 @@ import secrets
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.cases(oldest="all")
+
 # This runs in a new process. Such a fork leaves the child's GIL locked for ever if another thread
 # was waiting for it, and the test process has threads from earlier tests.
 PROGRAM = """

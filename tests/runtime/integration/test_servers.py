@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.setups.launching import TIMEOUT_S, assert_no_failures
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * TIMEOUT_S)]
+pytestmark = pytest.mark.timeout(2 * TIMEOUT_S)
 
 UWSGI = [
     sys.executable,
@@ -62,7 +62,7 @@ def uwsgi_response(project, monkeypatch, mode, *options):
             connection.close()
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("database", "patched"),
     [("postgresql", "early"), ("postgresql", "late"), ("sqlite", "late")],
@@ -112,19 +112,19 @@ def test_lock_is_refused_in_a_greenlet_when_threading_is_not_patched(project):
     assert "without thread=False" in output
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("database", ["postgresql", "sqlite"], indirect=True)
 def test_child_and_parent_share_nothing(project, database):
     passes(project, "forked")
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("database", ["postgresql", "sqlite"], indirect=True)
 def test_no_thread_runs_while_uwsgi_forks(project, database, monkeypatch):
     assert_no_failures(uwsgi_response(project, monkeypatch, "used"))
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("options", [(), ("--py-call-uwsgi-fork-hooks",)], ids=["plain", "hooks"])
 def test_lease_of_the_uwsgi_master_is_renewed_after_the_fork(project, monkeypatch, options):
     assert uwsgi_response(project, monkeypatch, "holding", *options) == {}

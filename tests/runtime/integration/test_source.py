@@ -3,8 +3,6 @@
 import ast
 from pathlib import Path
 
-import pytest
-
 import coordination
 
 SOURCE = Path(coordination.__file__).parent
@@ -73,7 +71,6 @@ def is_thread_call(node):
     )
 
 
-@pytest.mark.slow
 def test_threads_that_start_on_demand_use_the_shared_class():
     """`BackgroundThread` handles idle exit, forks, pauses, errors and interrupted starts."""
     found = {

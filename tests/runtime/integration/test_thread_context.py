@@ -13,7 +13,7 @@ from django.utils import translation
 from coordination.connections import thread_pools
 from coordination.transactions.client.aio import in_thread
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.cases(oldest="all")]
 
 request_id = ContextVar("request_id", default="none")
 STORE = SimpleNamespace(alias="store", deadline_ms=30_000)

@@ -28,7 +28,7 @@ def test_task_results_are_still_renewed(fail_once, monkeypatch):
         assert survived.wait(30)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("stage", ["reserve", "cleanup"])
 def test_consumer_handles_the_next_message(fail_once, monkeypatch, redis_queues, name, stage):
     source, handled, stop = queue(name, using=redis_queues), [], threading.Event()

@@ -10,8 +10,6 @@ from tests.support.setups.launching import migrated_database
 from tests.support.supervisor.projects import UserProject
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 PROBE = """
 import contextvars, logging, os, signal, subprocess
 from django.utils import timezone, translation
@@ -138,6 +136,7 @@ def consumer_project(tmp_path):
         yield create
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     "patch", ["", "import gevent.monkey; gevent.monkey.patch_all()"], ids=["threads", "gevent"]
 )
@@ -151,7 +150,7 @@ def test_handlers_in_threads_start_clean(consumer_project, patch):
     assert notes(project).count(CLEAN) == 2, done.stderr
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1, oldest="all")
 @pytest.mark.parametrize("log_queue", ["queue.Queue", "queue.SimpleQueue", "multiprocessing.Queue"])
 def test_children_flush_and_report_what_they_lack(consumer_project, log_queue):
     project = consumer_project(log_queue)

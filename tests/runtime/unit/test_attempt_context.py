@@ -13,6 +13,8 @@ from django.utils import timezone, translation
 from coordination.django_tasks.framework import task_backends
 from coordination.runtime.attempt_context import attempt_in_worker, run_attempt, run_worker_job
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 user = ContextVar("user", default=None)
 
 

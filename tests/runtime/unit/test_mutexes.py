@@ -10,6 +10,8 @@ from coordination import runtime
 from coordination.runtime.semaphore import SignalSafeSemaphore
 from tests.support.runtime.interrupted_calls import interruptions
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 KINDS = pytest.mark.parametrize("create", [runtime.mutex, runtime.reentrant_mutex])
 
 
@@ -32,7 +34,7 @@ def is_free(lock):
         return thread.submit(probe).result()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @KINDS
 @pytest.mark.usefixtures("raising_handler")
 def test_interrupted_block_leaves_the_lock_free(create):

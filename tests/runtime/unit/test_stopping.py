@@ -51,7 +51,7 @@ with stop_on_signal():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_signal_sent_while_suspended_is_handled() -> None:
     """All threads resume together, and the kernel may deliver the signal to any of them."""
     for _ in range(5):
@@ -86,7 +86,7 @@ with stop_on_signal() as stopped:
     assert subprocess.run(command, cwd=ROOT, check=False, timeout=30).returncode == status
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_signal_during_a_poll_does_not_deadlock() -> None:
     command = [sys.executable, "-c", SIGNALLED_WHILE_POLLING]
     assert subprocess.run(command, cwd=ROOT, check=False, timeout=30).returncode == 0

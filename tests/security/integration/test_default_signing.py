@@ -53,15 +53,14 @@ def empty_broker():
     broker.clear()
 
 
-@pytest.mark.slow
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_worker_serves_only_its_own_project(variant, tmp_path, settings):
     files = {f"orders/{name}": (SOURCE / name).read_text() for name in ("tasks.py", "calls.py")}
     files |= {"orders/celery.py": APP, "orders/__init__.py": "from orders.celery import app"}
     environment = {"TEST_BROKER_URL": settings.CELERY_BROKER_URL, "C_FORCE_ROOT": "1"}
     project = UserProject(tmp_path, SETTINGS + VARIANTS[variant], files, environment)
-    assert project.manage("migrate").returncode == 0
+    project.copy_tables()
     expected = {f"own {way}" for way in WAYS | THROUGH_OWN_TASKS}
     worker = [sys.executable, "-m", "celery", "--app", "orders", "worker", "--concurrency", "1"]
     worker += ["--without-gossip", "--without-mingle"]

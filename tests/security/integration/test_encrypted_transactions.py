@@ -67,8 +67,7 @@ def vote(gid, *seqs):
     broker.clear()
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("keys", [(), ("old",)], ids=["clear rows", "old key"])
 @pytest.mark.parametrize(
     ("protocol", "names", "steps"),

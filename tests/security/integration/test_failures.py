@@ -122,7 +122,6 @@ def test_commit_hook_of_a_compensation_logs_an_error(caplog):
     assert logged_errors(caplog) == ["ValueError"]
 
 
-@pytest.mark.slow
 def test_pages_show_the_masked_text_to_viewers_only(use_keys, settings):
     settings.COORDINATION = settings.COORDINATION | {"CONTINUATIONS": ["test.*"]}
     use_keys("new")

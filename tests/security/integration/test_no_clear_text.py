@@ -40,7 +40,7 @@ from tests.support.security.secret_participants import callback, failing
 from tests.support.stack import WORKER
 from tests.support.transactions import broker
 
-pytestmark = [*WITH_LEDGERS, pytest.mark.slow]
+pytestmark = WITH_LEDGERS
 
 PLACES = {"redis": "Redis", "database": "PostgreSQL", "sqlite": "SQLite", "rabbitmq": "RabbitMQ"}
 CACHE_BACKENDS = ("WriteNotifyCache", "WriteBackCache", "WriteMigrateCache")
@@ -204,6 +204,7 @@ def debug_log(caplog, monkeypatch):
     return caplog
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("encrypted", [True, False], ids=["on", "off"])
 def test_marker_is_in_no_dump_or_log_with_encryption(
     project, encrypted, use_keys, backend, settings, request, debug_log, tmp_path

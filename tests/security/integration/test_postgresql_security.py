@@ -116,7 +116,6 @@ def test_mistake_is_named_without_the_password(url, secure, options, message):
     assert options.get("password", url.password) not in str(caught.value)
 
 
-@pytest.mark.slow
 def test_deployed_project_takes_the_tls_options_from_the_url(url, certificates):
     files = zip(("sslrootcert", "sslcert", "sslkey"), certificates.client_files(), strict=True)
     query = urlencode({"sslmode": "verify-full", **dict(files)})

@@ -17,7 +17,11 @@ from tests.support.connections.certificates import MISTAKES
 from tests.support.connections.deployed_project import connect
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.timeout(240)]
+pytestmark = [
+    pytest.mark.django_db(transaction=True),
+    pytest.mark.timeout(240),
+    pytest.mark.cases(newest="all"),
+]
 
 TLS = """
 listeners.ssl.1 = 127.0.0.1:{port}
@@ -109,7 +113,7 @@ def test_message_larger_than_a_tls_record_is_delivered(emails, options):
     assert message.body == "x" * 200_000
 
 
-@pytest.mark.sample(3)
+@pytest.mark.cases(ci=3)
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -125,7 +129,7 @@ def test_mistake_is_named_without_the_password(broker, emails, options, message)
     assert options.get("password", broker[0]) not in str(caught.value)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("more", "expected"),
     [("", "works"), ("&server_name_indication=other.test", "mismatch"), ("&verify=none", "works")],

@@ -26,6 +26,8 @@ from tests.support.connections.deployed_project import connect
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(valkey=1)
+
 MANUAL = (Path(__file__).parents[3] / "docs/security/connections.md").read_text()
 PASSWORD = "hunter2"
 
@@ -216,6 +218,7 @@ def test_client_connects_directly_and_through_sentinel(use, sentinel_port, clien
     assert client() == b"PONG"
 
 
+@pytest.mark.cases(oldest="all")
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -259,6 +262,7 @@ def test_tls_options_apply(use, certificates):
         assert ping() == b"PONG"
 
 
+@pytest.mark.cases(oldest="all")
 def test_newer_tls_options_apply_or_are_refused_by_name(use):
     use(ssl_min_version=772, ssl_exclude_verify_flags="[VERIFY_X509_STRICT]")
     if redis.VERSION < (7,):
@@ -272,8 +276,7 @@ def test_newer_tls_options_apply_or_are_refused_by_name(use):
         ping()
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("setup", ["standalone", "sentinel", "wrong CA", "wrong host"])
 def test_deployed_project_verifies_the_server(use, server, setup, request):
     with server.client() as client:

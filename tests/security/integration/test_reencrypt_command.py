@@ -105,7 +105,6 @@ def test_damaged_value_prevents_a_verdict(stored):
     assert "1 values could not be decrypted" in output
 
 
-@pytest.mark.slow
 def test_prepared_branch_prevents_a_verdict(use_keys, monkeypatch):
     monkeypatch.setattr(reencryption, "PREPARED_WAIT_S", 0.1)
     use_keys("old")
@@ -131,7 +130,6 @@ def test_unreachable_store_prevents_a_verdict_but_not_the_other_stores(stored, s
     assert "store down: could not be scanned" in output
 
 
-@pytest.mark.slow
 def test_interrupted_run_resumes_at_its_checkpoint(stored, monkeypatch, tmp_path):
     checkpoint, stop, cursors = tmp_path / "progress", threading.Event(), []
     scan = column_scan.EncryptedColumn.scan
@@ -185,7 +183,6 @@ def run_orders(done, stop):
         connections.close_all()
 
 
-@pytest.mark.slow
 def test_keys_rotate_under_load_and_nothing_is_lost(use_keys):
     received.clear()
     use_keys("old")

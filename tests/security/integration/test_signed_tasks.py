@@ -30,7 +30,7 @@ from tests.support.databases import ALIASES
 from tests.support.security.signed_calls import ENCRYPTION, OWN, SIGNING, sign
 from tests.support.transactions import broker
 
-pytestmark = [pytest.mark.django_db(databases=ALIASES), pytest.mark.core]
+pytestmark = pytest.mark.django_db(databases=ALIASES)
 commits = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 ALL_TASKS = sorted(name for name in current_app.tasks if name.startswith("coordination."))
@@ -93,6 +93,7 @@ def skip_hours(monkeypatch, hours):
     monkeypatch.setattr(clock, "time_ms", lambda: now_ms() + hours * 3_600_000)
 
 
+@pytest.mark.cases(quick=1)
 @pytest.mark.parametrize("task", ALL_TASKS)
 def test_every_task_rejects_an_unsigned_message_and_drops_its_callbacks(configure, task, caplog):
     configure(SIGNING=None)

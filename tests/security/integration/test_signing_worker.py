@@ -23,7 +23,7 @@ from tests.support.transactions import broker
 from tests.support.waiting import until
 from tests.support.workers.apps import temporary_app
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 TIMEOUT_S = 180
 DEPOSITS = [{"participant": "bank.a.deposit", "args": {"account": n, "cents": 1}} for n in (1, 2)]

@@ -9,7 +9,7 @@ from coordination import registry
 from coordination.security import stream_scan
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("at", "command", "left", "rewritten"),
     [

@@ -33,9 +33,6 @@ from tests.support.connections.own_zookeeper import OwnZooKeeper
 from tests.support.locks.zookeeper_store import close_for_good
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
-
 PASSWORD = "hunter2:ä"
 DIGEST = {"USERNAME": "orders", "PASSWORD": PASSWORD}
 SASL = {"USERNAME": "orders", "PASSWORD": "hunter2", "AUTH": "sasl"}
@@ -208,7 +205,7 @@ def test_silent_server_leads_to_a_new_connection_with_the_same_session_and_login
     assert store.session == session
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("stalled_step", ["tcp", "tls", "handshake"])
 def test_session_outlives_an_attempt_to_connect_to_a_stalled_server(
     server, tls_port, certificates, use, stalled_step
@@ -233,7 +230,7 @@ def test_session_outlives_an_attempt_to_connect_to_a_stalled_server(
     assert store.session == session
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("login", "wrong", "message"),
     [
@@ -253,7 +250,7 @@ def test_wrong_password_is_reported_on_every_call(server, use, login, wrong, mes
         assert "hunter" not in str(caught.value)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.parametrize(
     ("host", "mistake", "message"),
     [("localhost", None, "wrong host name"), *(("127.0.0.1", *each) for each in MISTAKES.items())],

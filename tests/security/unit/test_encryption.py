@@ -8,6 +8,8 @@ from coordination import DecryptionFailed
 from coordination.kernel.settings.parser import SettingsError, parse_settings
 from coordination.security import encryption
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 OLD, NEW = b64encode(b"\xfb" * 32).decode(), b64encode(b"n" * 32).decode()
 FORMS = [
     pytest.param(encryption.encrypt_bytes, encryption.decrypt_bytes, b"marker", id="bytes"),

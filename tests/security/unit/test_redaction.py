@@ -54,7 +54,7 @@ def test_names_and_exception_messages_stay_readable(text):
     assert redact_text(text) == text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize("unit", ["a", "\\", '"', " ", "token=(", "token=a)", "AToken: ", "token="])
 def test_long_repetitive_text_does_not_hang(unit):
     """A quadratic scan would take hours, and so exceed the timeout of the test."""

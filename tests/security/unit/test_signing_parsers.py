@@ -82,7 +82,7 @@ TYPED = st.fixed_dictionaries(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @seeded()
 @given(
     st.fixed_dictionaries({"__concord_encrypted__": texts("1", ":", "e1", "AAAA")})
@@ -100,7 +100,7 @@ CALLERS = st.dictionaries(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @seeded()
 @given(VALUES | varied(SIGNING | {"UNSIGNED": "log"}, VALUES | CALLERS))
 def test_any_setting_is_accepted_or_refused_without_showing_a_secret(value):

@@ -62,6 +62,11 @@ def deadly(context: TaskContext[Any, Any]) -> int:
     return context.attempt
 
 
+@task
+def always_deadly() -> None:
+    die()
+
+
 @task(takes_context=True)
 def once(context: TaskContext[Any, Any], name: str) -> str:
     """Create a group, and kill the worker as soon as that has committed."""

@@ -1,13 +1,7 @@
-"""Pytest plugin: selects the tests of `make test`, `make test-all` and `make soak`.
+"""Pytest plugin: decides which cases of each test a run takes.
 
-Without `--soak`, a test marked `soak` is left out, and n cases run of a test marked `sample(n)`.
-With `sample(n, of="using")`, all cases run for n values of that parameter. The choice depends only
-on the ids of the cases. It is made among the selected cases, so a case that is named by its id
-runs.
-
-`--tier` takes a part of these tests. `make test` runs `core`, and `matrix` has those that
-`.ci/matrix-tests` lists. `ci-rest` has the others, but of the dashboard's only those marked
-`live_page`.
+A run takes as many cases as the nearest `cases` marker gives it, as in `cases(quick=1, ci=3)`. The
+order of the cases depends only on their ids. CONTRIBUTING.md has the runs and their defaults.
 """
 
 import hashlib
@@ -15,141 +9,109 @@ from collections import defaultdict
 
 import pytest
 
-MATRIX_LIST = ".ci/matrix-tests"
-#: The tests in these folders are in the core tier, unless they are marked `slow` or `alone`.
-CORE_FOLDERS = {"architecture", "unit", "contract", "integration"}
-#: The core tier has one case of each test in these folders, unless the test is marked `core`.
-SERVER_FOLDERS = {"contract", "integration"}
+from tests.support.plugins.serverless import is_serverless
+
+ALL = "all"
+ENDS = ("oldest", "newest", "valkey")
+RUNS = ("quick", "ci", *ENDS)
 
 
 def pytest_addoption(parser):
-    parser.addoption(
-        "--soak", action="store_true", help="also run tests marked `soak`, and every sampled case"
-    )
-    parser.addoption(
-        "--tier",
-        choices=["core", "matrix", "ci-rest"],
-        help="run only the tests of make's target test, matrix or test-ci-rest",
-    )
+    parser.addoption("--soak", action="store_true", help="run every case of every test")
+    parser.addoption("--run", choices=RUNS, help="run only this part of .ci/run")
 
 
+def pytest_ignore_collect(collection_path, config):
+    """Skip a module that gives a small run no case, because importing all of them takes long."""
+    run = config.option.run
+    if not collection_path.match("test_*.py"):
+        return None
+    if config.option.markexpr == "alone":
+        marks = ["mark.alone"]
+    elif run in ENDS:
+        marks = [f"{run}="]
+    elif run == "quick" and not is_serverless(collection_path.relative_to(config.rootpath)):
+        marks = ["quick=", "mark.guarantee"]
+    else:
+        return None
+    source = collection_path.read_text()
+    return None if any(mark in source for mark in marks) else True
+
+
+# Last, so that the choice is among the cases that a store supports, and that the command names.
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config, items):
+    if config.option.soak:
+        return
+    cases_by_test = defaultdict(list)
+    for item in items:
+        if not item.get_closest_marker("soak"):
+            cases_by_test[item.nodeid.partition("[")[0]].append(item)
     selected = set()
-    listed = MatrixList(config.rootpath / MATRIX_LIST)
-    for cases in _by_test(items):
-        sampled = _sampled(cases)
-        core = _core(sampled)
-        everything = set(cases if config.option.soak else sampled)
-        rest = everything - core
-        matrix = {case for case in everything if listed.has(case, is_core=case in core)}
-        ci_rest = set(filter(_runs_in_ci, rest - matrix))
-        tiers = {None: everything, "core": core, "matrix": matrix, "ci-rest": ci_rest}
-        selected |= tiers[config.option.tier]
+    for cases in cases_by_test.values():
+        cases.sort(key=lambda case: _rank(case.nodeid))
+        selected |= _select(cases, config.option.run)
     config.hook.pytest_deselected(items=[item for item in items if item not in selected])
     items[:] = [item for item in items if item in selected]
 
 
-class MatrixList:
-    """The lines of `.ci/matrix-tests`."""
-
-    def __init__(self, path):
-        lines = path.read_text().splitlines() if path.exists() else []
-        paths = [line.split() for line in lines if line.startswith("tests/")]
-        self._whole = self._prefixes(words[0] for words in paths if words[1:] != ["core"])
-        self._any = self._prefixes(words[0] for words in paths)
-        self._deselected = tuple(
-            line.removeprefix("--deselect=") for line in lines if line.startswith("--deselect=")
-        )
-
-    def has(self, case, *, is_core):
-        """Return whether `make matrix` runs the case."""
-        is_listed = f"{case.nodeid}[".startswith(self._any if is_core else self._whole)
-        is_left_out = case.nodeid.startswith(self._deselected) or _is_marked(case, "alone")
-        return is_listed and not is_left_out
-
-    @staticmethod
-    def _prefixes(paths):
-        return tuple(path + separator for path in paths for separator in ("/", "::", "["))
+def _select(cases, run):
+    """Return the cases of one test for a run, or for pytest without `--run`."""
+    in_ci = _take(cases, "ci", default=ALL)
+    quick = _quick(_parallel(cases), in_ci)
+    candidates = _parallel(case for case in cases if case in in_ci or case in quick)
+    at_end = {end: _take(candidates, end, default=0) for end in ENDS}
+    if run is None:
+        return in_ci | quick or set(cases[:1])
+    # `quick` and `newest` have the pinned libraries too, so `ci` does not repeat their cases.
+    return {"quick": quick, "ci": in_ci - quick - at_end["newest"], **at_end}[run]
 
 
-def _by_test(items):
-    cases = defaultdict(list)
-    for item in items:
-        cases[item.nodeid.partition("[")[0]].append(item)
-    return cases.values()
+def _quick(cases, in_ci):
+    if cases and is_serverless(cases[0].path.relative_to(cases[0].config.rootpath)):
+        return _take([case for case in cases if case in in_ci], "quick", default=ALL)
+    guarantees = [case for case in cases if case.get_closest_marker("guarantee")]
+    return _take(cases, "quick", default=0) or set(guarantees[:1])
 
 
-def _sampled(cases):
-    """Return the cases of one test that run without `--soak`."""
-    candidates = [case for case in cases if not _is_marked(case, "soak")]
-    marker = cases[0].get_closest_marker("sample")
-    if marker and "of" in marker.kwargs:
-        sample = _limit_values(candidates, parameter=marker.kwargs["of"], count=marker.args[0])
-    else:
-        sample = _limit(candidates, "sample")
-    return sample | {case for case in cases if _has_parameter_mark(case, "core")}
+def _parallel(cases):
+    return [case for case in cases if not case.get_closest_marker("alone")]
 
 
-def _core(cases):
-    """Return the cases of one test that `make test` runs."""
-    marked = [case for case in cases if _is_marked_core(case)]
-    quick = [case for case in cases if _is_quick(case) and not _is_marked(case, "core")]
-    if quick and _is_in(quick[0], SERVER_FOLDERS):
-        quick = [min(quick, key=lambda case: _rank(case.nodeid))]
-    return _limit(marked, "core") | set(quick)
-
-
-def _limit(cases, marker_name):
-    """Return as many cases as their marker's argument says, or all if there is none."""
-    by_size = defaultdict(list)
-    for case in sorted(cases, key=lambda case: _rank(case.nodeid)):
-        marker = case.get_closest_marker(marker_name)
-        by_size[marker.args[0] if marker and marker.args else None].append(case)
-    return {case for size, group in by_size.items() for case in group[:size]}
-
-
-def _limit_values(cases, *, parameter, count):
-    """Return the cases that have one of `count` values of a parameter."""
-    by_value = defaultdict(list)
+def _take(cases, run, *, default):
+    """Return the cases that their markers give to a run."""
+    by_share = defaultdict(list)
     for case in cases:
-        by_value[case.callspec.params[parameter]].append(case)
-    values = sorted(by_value, key=lambda value: _rank(cases[0].originalname, value))
-    return {case for value in values[:count] for case in by_value[value]}
+        by_share[_share(case, run, default)].append(case)
+    return {case for share, group in by_share.items() for case in _first(group, *share)}
 
 
-def _runs_in_ci(case):
-    return not case.nodeid.startswith("tests/dashboard/") or _is_marked(case, "live_page")
+def _share(case, run, default):
+    """Return the nearest marker's value for a run, and the parameter whose values it counts."""
+    for marker in _nearest_first(case):
+        if marker.args or marker.kwargs.keys() - {*RUNS, "of"}:
+            raise pytest.UsageError(f"{case.nodeid}: `cases` takes only {[*RUNS, 'of']}")
+        if run in marker.kwargs:
+            return marker.kwargs[run], marker.kwargs.get("of") if run == "ci" else None
+    return default, None
 
 
-def _is_quick(case):
-    return _is_in(case, CORE_FOLDERS) and not _is_marked(case, "slow", "alone")
+def _nearest_first(case):
+    """pytest lists a function's markers before those of its parameters."""
+    of_parameters = case.callspec.marks if hasattr(case, "callspec") else ()
+    return [marker for marker in (*of_parameters, *case.iter_markers()) if marker.name == "cases"]
 
 
-def _is_in(case, folders):
-    return not folders.isdisjoint(case.nodeid.partition("::")[0].split("/"))
-
-
-def _is_marked(case, *names):
-    return any(case.get_closest_marker(name) for name in names)
-
-
-def _is_marked_core(case):
-    """Return whether the case is marked `core`, and no nearer marker says `slow` or `alone`."""
-    if _has_parameter_mark(case, "core"):
-        return True
-    if _has_parameter_mark(case, "slow", "alone"):
-        return False
-    for node in reversed(case.listchain()):
-        names = {marker.name for marker in node.own_markers}
-        if names & {"core", "slow", "alone"}:
-            return "core" in names
-    return False
-
-
-def _has_parameter_mark(case, *names):
-    marks = case.callspec.marks if hasattr(case, "callspec") else ()
-    return any(mark.name in names for mark in marks)
+def _first(cases, count, parameter):
+    if count == ALL:
+        return cases
+    if isinstance(count, str):
+        return [case for case in cases if count in case.name.partition("[")[2]]
+    if parameter is None:
+        return cases[:count]
+    values = {case.callspec.params[parameter] for case in cases}
+    chosen = sorted(values, key=lambda value: _rank(cases[0].originalname, value))[:count]
+    return [case for case in cases if case.callspec.params[parameter] in chosen]
 
 
 def _rank(*parts):

@@ -5,7 +5,9 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import psutil
 
@@ -54,6 +56,10 @@ class UserProject:
             timeout=100,
         )  # fmt: skip
 
+    def copy_tables(self):
+        """Give a project on SQLite Concord's tables, which saves the seconds of `migrate`."""
+        (self.folder / "db.sqlite3").write_bytes(_migrated_file())
+
     def shell(self, code):
         return self.manage("shell", "--no-imports", "-c", code)
 
@@ -64,6 +70,14 @@ class UserProject:
     @property
     def tried_default_broker(self):
         return (self.folder / "tried-default-broker").exists()
+
+
+@cache
+def _migrated_file():
+    with TemporaryDirectory() as folder:
+        done = UserProject(Path(folder)).manage("migrate")
+        assert done.returncode == 0, done.stderr
+        return Path(folder, "db.sqlite3").read_bytes()
 
 
 class BackgroundSupervisor:

@@ -14,7 +14,7 @@ from tests.support.testing.expected_failures import FINDS, PAYMENT_FINDS, contra
 from tests.support.testing.faulty_services import serving
 from tests.support.transactions import ledger
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 ROOT = Path(__file__).resolve().parents[3]
 PLANTED = "tests/support/testing/faulty_participants.py"
@@ -107,6 +107,7 @@ def test_correct_participants_pass(inner: Inner) -> None:
     assert skipped == {"test_a_no_leaves_nothing", "test_a_service_does_nothing_that_is_not_signed"}
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("name", ["pay.charge", "pay.authorize", "pay.pivot"])
 def test_correct_external_participant_passes(inner: Inner, name: str) -> None:
     contract = contract_of(name)

@@ -91,7 +91,7 @@ def create():
     Group.objects.create(name="staff")
 
 
-@pytest.mark.core
+@pytest.mark.cases(ci=1)
 @on(EVERY_STORE)
 def test_each_task_runs_to_its_end(concord):
     enqueued = [
@@ -118,7 +118,7 @@ def test_each_task_runs_to_its_end(concord):
     assert concord.run_tasks() == []
 
 
-@pytest.mark.core
+@pytest.mark.cases(ci=1)
 @on(EVERY_STORE)
 def test_final_steps_and_failure_handlers_run_too(concord, declare, after):
     task = declare(on_failure=after.report, unique="{value}")
@@ -158,7 +158,7 @@ def test_run_now_moves_a_task_ahead_of_earlier_delays(concord):
     assert order == [by_test.id, caller.id, by_task.id, last.id]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @on(["rabbitmq-TestCase"])
 @pytest.mark.parametrize("first_run", [fail, postpone])
 def test_task_that_the_broker_returns_late_is_awaited(concord, monkeypatch, first_run):
@@ -190,7 +190,6 @@ def test_task_reports_progress_and_is_stopped(concord, settings, task):
     assert (seen, get_progress(result.id).done, created()) == ([0, 1], 2, 0)
 
 
-@pytest.mark.slow
 @on([TEST_CASE])
 def test_timeout_is_raised_inside_the_task(concord, settings, tmp_path):
     settings.TASKS = {"default": backend(USING=task_backends["default"].store, MAX_ATTEMPTS=1)}
@@ -238,6 +237,7 @@ def test_one_queue_can_be_atomic(concord, settings):
     assert created() == 0
 
 
+@pytest.mark.cases(ci=1)
 @on(WITH_DELAYS)
 def test_tasks_run_by_due_time_and_priority(concord):
     enqueue("3 h", hours=3, priority=100)
@@ -250,7 +250,7 @@ def test_tasks_run_by_due_time_and_priority(concord):
     assert runs == ["urgent", "now", "now", "now", "2 h", "3 h", "4 h"]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @on(WITH_DELAYS)
 def test_polling_task_lets_a_distant_one_run(concord):
     def poll():
@@ -265,7 +265,7 @@ def test_polling_task_lets_a_distant_one_run(concord):
     assert runs[-2:] == ["next year", "poller"]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @on(EVERY_STORE)
 def test_endless_postponement_is_reported_and_can_be_continued(concord):
     result = enqueue("poller", *[postpone] * 5)
@@ -291,6 +291,7 @@ def test_endless_chain_is_reported(concord):
     assert len(runs) == 6
 
 
+@pytest.mark.cases(ci=1)
 @on(EVERY_STORE)
 def test_tasks_of_tasks_run_on_any_queue_and_backend(concord, settings):
     settings.TASKS = settings.TASKS | {"other": backend(USING="redis")}
@@ -311,6 +312,7 @@ def test_tasks_of_tasks_run_on_any_queue_and_backend(concord, settings):
     assert sorted(runs) == ["backend", "hook", "parent", "queue"]
 
 
+@pytest.mark.cases(ci=1)
 @on(POSTGRESQL)
 @pytest.mark.parametrize("listed", [(), ("default", "bank_a")])
 @pytest.mark.parametrize(("is_atomic", "kept"), [(True, 1), (False, 3)])

@@ -42,6 +42,7 @@ def fail(delivery):
     raise KeyError(delivery.body)
 
 
+@pytest.mark.cases(quick=1)
 def test_messages_have_their_options(concord, mail):
     id_ = mail.publish({"to": 7}, headers={"a": 1}, priority=3, group="g", delay=60)
 
@@ -196,7 +197,6 @@ def test_drain_postpones_and_rejects(concord, mail):
     assert (mail.stats().delayed, mail.stats().dead) == (1, 1)
 
 
-@pytest.mark.slow
 def test_drain_awaits_a_late_retry_but_no_other_message(rabbitmq_queues, concord, monkeypatch):
     def handle(message):
         raise Postpone(600) if message.body == "postponed" else KeyError
@@ -212,7 +212,6 @@ def test_drain_awaits_a_late_retry_but_no_other_message(rabbitmq_queues, concord
     held.ack()
 
 
-@pytest.mark.slow
 def test_drain_reports_a_message_that_does_not_return(rabbitmq_queues, concord, monkeypatch):
     redeliver_late(monkeypatch, seconds=600)
     monkeypatch.setattr("coordination.testing.late_deliveries.TIMEOUT_S", 0)

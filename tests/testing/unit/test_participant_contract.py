@@ -69,7 +69,7 @@ def test_an_unknown_participant_is_not_reported_as_a_json_error():
     assert "JSON" not in str(caught.value)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_without_a_contract_the_plugin_changes_nothing(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,7 +25,7 @@ from tests.support.threads import disconnected
 from tests.support.transactions import branch_modes
 from tests.support.transactions.branch_modes import LITE, Place
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
 @pytest.fixture(params=branch_modes.places(), ids=lambda one: f"{one.mode}-{one.using}")

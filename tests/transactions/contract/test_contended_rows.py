@@ -112,7 +112,6 @@ def aborts(gids: Sequence[str], chance: random.Random) -> list[tuple[str, Statem
     return [(gid, Statement(DECIDE, params | {"gid": gid})) for gid in some]
 
 
-@pytest.mark.slow
 def test_four_voters_and_two_aborters_agree_on_every_one_of_4000_transactions() -> None:
     chance = random.Random(20)
     gids = [rows.new_gid() for _ in range(TRANSACTIONS)]

@@ -14,8 +14,8 @@ from tests.support.databases import ALIASES
 from tests.support.transactions import rows
 
 pytestmark = [
-    pytest.mark.core,
     pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.cases(quick=1),
 ]
 
 PROTOCOLS = [protocol for protocol in Protocol if protocol is not Protocol.PAXOS]
@@ -53,6 +53,7 @@ def test_vote_that_lets_the_next_branch_start_is_durable(protocol):
 
 
 @pytest.mark.guarantee(name="atomic-commit")
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_last_yes_vote_is_durable(protocol):
     gid = begin(protocol)

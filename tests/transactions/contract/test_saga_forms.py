@@ -25,7 +25,7 @@ from tests.support.databases import ALIASES
 from tests.support.transactions import branch_modes
 from tests.support.transactions.branch_modes import LITE, Saga
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 FORMS = (Form.PIVOT, Form.FORWARD)
 TO_BE_FINISHED = [
@@ -68,6 +68,7 @@ def test_finish_matches_the_reference_table(
     assert place.account == ((10, 0) if place.local(work) is LocalState.DONE else (0, 0))
 
 
+@pytest.mark.cases(quick="all")
 def test_committed_pivot_votes_yes_on_any_later_request(place: Saga) -> None:
     work = brought_to(place, LocalState.DONE)
 
@@ -81,6 +82,7 @@ def test_committed_pivot_votes_yes_on_any_later_request(place: Saga) -> None:
     assert (place.account, place.runs) == ((10, 0), 1)
 
 
+@pytest.mark.cases(quick="all")
 def test_pivot_requested_too_late_votes_no_and_never_acts(place: Saga) -> None:
     work = place.work()
 

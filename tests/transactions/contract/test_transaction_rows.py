@@ -211,7 +211,6 @@ many = settings(
 )
 
 
-@pytest.mark.slow
 @many
 @given(history=histories(unordered()))
 def test_any_history_ends_as_in_the_reference_model(
@@ -220,7 +219,6 @@ def test_any_history_ends_as_in_the_reference_model(
     assert_same_history(*history, protocol=Protocol.TWO_PHASE)
 
 
-@pytest.mark.slow
 @many
 @given(history=histories(ordered()))
 def test_any_history_of_a_saga_ends_as_in_the_reference_model(
@@ -251,7 +249,6 @@ def growing(draw: st.DrawFn) -> tuple[ModelTransaction, list[Deed], int, int, li
     return row, before[:2], parent, number, draw(steps(tuple(b.form for b in grown.branches)))
 
 
-@pytest.mark.slow
 @many
 @given(history=growing())
 def test_nested_branches_vote_as_in_the_reference_model(

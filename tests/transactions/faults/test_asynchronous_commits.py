@@ -30,7 +30,7 @@ from tests.support.transactions.ledger import execute
 from tests.support.transactions.private_server import NAMES, connected_to, migrated_pair, reconnect
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 YES = [BranchBallot(seq=1, vote=Vote.YES)]
 NOTE = "INSERT INTO note VALUES (1)"
@@ -274,6 +274,7 @@ def cases():
             yield pytest.param(commit, source, marks=[] if source == usual else pytest.mark.soak)
 
 
+@pytest.mark.cases(ci=3)
 @pytest.mark.parametrize(("commit", "source"), list(cases()))
 def test_commit_survives_a_crash_and_leaves_the_setting_alone(server, commit, source):
     turn_off(server, source)

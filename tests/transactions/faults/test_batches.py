@@ -79,7 +79,7 @@ def rows(using: str) -> list[int]:
     ]
 
 
-@pytest.mark.sample(6)
+@pytest.mark.cases(ci=6)
 @pytest.mark.parametrize("most", [1, VOTES_MAX], ids=["one by one", "together"])
 @pytest.mark.parametrize("step", STEPS)
 def test_worker_killed_at_any_step_of_a_batch_loses_and_duplicates_nothing(

@@ -83,18 +83,18 @@ WORK = {
 
 
 @pytest.mark.guarantee(name="commit-order")
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize(("work", "last"), WORK.values(), ids=WORK)
 def test_named_database_commits_last(work, last, last_to_commit):
     assert last_to_commit(work) == [last]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("work", "last"), WORK.values(), ids=WORK)
 def test_order_holds_through_the_coordinator(work, last, last_to_commit, through_coordinator):
     assert last_to_commit(work) == [last]
 
 
-@pytest.mark.core
 def test_last_alias_with_atomic_requests_is_the_outermost(last_to_commit, monkeypatch):
     for alias in BOTH:
         monkeypatch.setitem(connections.settings[alias], "ATOMIC_REQUESTS", value=True)
@@ -103,7 +103,6 @@ def test_last_alias_with_atomic_requests_is_the_outermost(last_to_commit, monkey
     assert last_to_commit(partial(view, SimpleNamespace())) == ["bank_a"]
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     "statement",
     [
@@ -139,7 +138,6 @@ def test_named_database_decides_if_it_would_refuse_to_prepare(statement, last_to
 
 
 @pytest.mark.guarantee(name="commit-order")
-@pytest.mark.core
 def test_recovery_keeps_the_order(tmp_path, monkeypatch):
     kill_at(DECIDED, in_block(atomic(), *ALIASES), tmp_path)
     with unreachable("bank_b"):
@@ -166,7 +164,6 @@ def read(*aliases):
     return [amount(using) for using in aliases]
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("earlier", [(), ("bank_b",)])
 def test_retry_after_a_kill_finds_the_decided_commit(earlier, tmp_path):
     kill_at(DECIDED, in_block(atomic(), *BOTH), tmp_path)
@@ -180,7 +177,6 @@ def test_first_database_finds_a_decided_commit_with_participants(tmp_path):
     assert read("default") == [101]
 
 
-@pytest.mark.core
 def test_block_on_one_database_works_while_the_decider_is_down(tmp_path):
     kill_at(DECIDED, in_block(atomic(), *BOTH), tmp_path)
 
@@ -199,7 +195,6 @@ def test_wait_does_not_run_into_the_projects_statement_timeout(tmp_path):
         connections["default"].close()
 
 
-@pytest.mark.core
 def test_block_finishes_the_commit_of_a_node_with_other_aliases(tmp_path, settings):
     def in_other_node():
         renamed = {"default": "default", "bank_a": "bank_b", "bank_b": "bank_a"}
@@ -236,7 +231,6 @@ def three_and_a_message():
     queue("stuck", using="database").publish("hello")
 
 
-@pytest.mark.core
 def test_stuck_commit_stops_only_the_readers_of_its_tables(tmp_path, settings):
     set_time_limit(settings, 2)
     kill_at(DECIDED, three_and_a_message, tmp_path)
@@ -254,7 +248,6 @@ def test_stuck_commit_stops_only_the_readers_of_its_tables(tmp_path, settings):
     assert until(partial(read, "bank_a", "default"), retry_on=OperationalError) == [101, 101]
 
 
-@pytest.mark.core
 def test_branch_without_messages_overtakes_only_when_a_block_needs_it(tmp_path):
     kill_at(DECIDED, in_block(atomic(), *ALIASES), tmp_path)
 

@@ -40,7 +40,6 @@ INBOXES = {
 }
 
 
-@pytest.mark.core
 def test_failed_attempts_and_failed_commits_leave_nothing(job_on, settings, tmp_path):
     list_databases(settings, *BOTH)
     job = job_on("default")
@@ -60,7 +59,6 @@ def test_failed_attempts_and_failed_commits_leave_nothing(job_on, settings, tmp_
     ]
 
 
-@pytest.mark.core
 def test_redelivered_message_takes_effect_once(job_on, settings):
     list_databases(settings, *BOTH)
     job = job_on("bank_a")
@@ -84,7 +82,7 @@ def redeliver(job):
     return False
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pair", INBOXES.values(), ids=INBOXES)
 def test_worker_killed_at_each_step_of_the_commit(pair, job_on, settings, tmp_path, monkeypatch):
     # An attempt that waits for a prepared row must free SQLite, which recovery needs.

@@ -85,8 +85,10 @@ def recover(form):
 
 
 @pytest.mark.guarantee(name="atomic-commit")
-@pytest.mark.sample(4)
-@pytest.mark.parametrize("form", [pytest.param(FORMS[0], marks=pytest.mark.core), *FORMS[1:]])
+@pytest.mark.cases(ci=2, oldest=1)
+@pytest.mark.parametrize(
+    "form", [pytest.param(FORMS[0], marks=pytest.mark.cases(quick="all")), *FORMS[1:]]
+)
 def test_caller_killed_before_the_decision_aborts(form, commit, tmp_path):
     for step in failpoints(commit, tmp_path):
         _come_to(step, signal.SIGKILL, commit, tmp_path)
@@ -98,7 +100,7 @@ def test_caller_killed_before_the_decision_aborts(form, commit, tmp_path):
     assert_audited()
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("form", FORMS)
 def test_caller_frozen_past_the_deadline_reports_the_real_outcome(form, commit, tmp_path, settings):
     is_timed_by_server = DECIDERS.get(form, LITE) != LITE
@@ -123,7 +125,7 @@ def test_caller_frozen_past_the_deadline_reports_the_real_outcome(form, commit, 
     assert_audited()
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("form", FORMS)
 def test_caller_reports_the_real_outcome_after_a_server_crash(form, commit, tmp_path, servers):
     for step in failpoints(commit, tmp_path):
@@ -140,7 +142,7 @@ def test_caller_reports_the_real_outcome_after_a_server_crash(form, commit, tmp_
 
 
 @pytest.mark.guarantee(name="atomic-commit")
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize(("step", "balance"), [(UNDECIDED, 100), (DECIDED, 101)])
 def test_server_crash_in_mid_commit_leaves_the_databases_in_agreement(
     step, balance, tmp_path, servers, settings
@@ -164,6 +166,7 @@ def test_server_crash_in_mid_commit_leaves_the_databases_in_agreement(
     assert_audited()
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("form", ["both_prepared", "last_resource"])
 @pytest.mark.usefixtures("through_coordinator")
 def test_lost_transaction_is_found_in_databases_without_participants(form, commit, tmp_path):

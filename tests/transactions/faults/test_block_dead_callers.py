@@ -69,7 +69,6 @@ def sweeping():
 
 
 @pytest.mark.guarantee(name="atomic-commit")
-@pytest.mark.core(1)
 @on_each_pair
 def test_block_is_aborted_if_its_caller_dies_before_the_decision(pair, tmp_path):
     stop_caller(pair, "branch.prepare.after", signal.SIGKILL, tmp_path)
@@ -91,7 +90,6 @@ def test_block_is_committed_if_its_caller_dies_after_the_deciding_commit(pair, t
     assert visible(*pair) == [101, 101]
 
 
-@pytest.mark.core
 def test_slow_caller_is_left_alone_until_it_dies(tmp_path):
     pid = stop_caller(PAIRS["last_agent"], "branch.prepare.after", signal.SIGSTOP, tmp_path)
     try:

@@ -72,6 +72,7 @@ def checkout(**options):
         add(*BOTH)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("step", "balance"), [(UNDECIDED, 100), (DECIDED, 101)])
 def test_promoted_standby_decides_for_a_dead_caller(step, balance, replicated, tmp_path):
     kill_at(step, checkout, tmp_path)
@@ -121,6 +122,7 @@ def test_caller_does_not_obey_a_decision_whose_replication_was_cancelled(replica
     assert (seen, visible(*BOTH)) == ([101, 100], [101, 101])
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("is_copied_before", [True, False])
 def test_restored_decider_counts_only_if_it_has_the_decision(
     is_copied_before, replicated, tmp_path, monkeypatch

@@ -30,7 +30,7 @@ from tests.support.transactions.ledger import ALIASES, execute, prepared
 from tests.support.waiting import until
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 BOTH = ("default", "bank_a")
 BANKS = ("bank_a", "bank_b")

@@ -65,7 +65,7 @@ def begun_earlier(monkeypatch):
 
 
 @pytest.mark.guarantee(name="commit-recovery")
-@pytest.mark.core(2)
+@pytest.mark.cases(quick=2)
 @pytest.mark.usefixtures("begun_earlier")
 @pytest.mark.parametrize("waiter", [add_ten, add_ten_later])
 @pytest.mark.parametrize(("step", "balance"), [(UNDECIDED, 100), (DECIDED, 101)])
@@ -109,6 +109,7 @@ def test_commit_is_finished_within_three_seconds_through_a_full_pooler(pool, tmp
         add_ten()
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("begun_earlier")
 @pytest.mark.parametrize("pool", [2], indirect=True)
 @pytest.mark.parametrize("waiter", [add_ten, add_ten_later])
@@ -124,7 +125,6 @@ def test_waiters_that_fill_a_pooler_free_themselves(waiter, pool, tmp_path):
     assert visible(*BOTH) == [101, 161 - 10 * len(errors)]
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("pool", [1], indirect=True)
 def test_commit_keeps_its_server_connection_behind_a_pooler(pool, monkeypatch):
     def check_held(step):
@@ -192,6 +192,7 @@ def test_frozen_caller_loses_at_its_time_limit(tmp_path, settings):
     assert visible(*BOTH) == [100, 110]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("is_pooled", [False, True])
 def test_wait_ends_at_the_time_limit_if_the_decider_is_down(
     is_pooled, request, tmp_path, settings, monkeypatch

@@ -97,7 +97,8 @@ WAYS = {
 }
 
 
-@pytest.mark.parametrize("way", [pytest.param("directly", marks=pytest.mark.core), *[*WAYS][1:]])
+@pytest.mark.cases(ci=1)
+@pytest.mark.parametrize("way", WAYS)
 @pytest.mark.usefixtures("through_coordinator")
 def test_message_waits_for_a_database_that_is_down_during_recovery(way, die_at):
     checkout = Checkout(way)
@@ -164,7 +165,6 @@ def test_caller_holds_back_its_message_while_a_database_is_down(way, monkeypatch
     until(all_ended)
 
 
-@pytest.mark.core
 def test_recovery_without_the_coordinator_commits_the_message_last(die_at):
     checkout = Checkout("directly")
     die_at(DECIDED, checkout)

@@ -70,12 +70,11 @@ def run_together(*views):
     return [execute(using, "SELECT count(*) FROM ledger WHERE id > 1")[0][0] for using in ALIASES]
 
 
-@pytest.mark.core
 def test_opposite_orders_do_not_deadlock_on_djangos_pools(django_pools):
     assert run_together((atomic(), *BOTH), (atomic(), *BOTH[::-1])) == [2, 2, 0]
 
 
-@pytest.mark.core(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", [1], indirect=True)
 @pytest.mark.parametrize(
     "views",
@@ -115,7 +114,7 @@ def test_code_that_never_returns_to_the_first_database_stops_holding_it(pool, mo
     assert job(partial(visible, "default")) == [100]
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pooling", ["django_pools", "pool"])
 def test_block_works_while_the_named_database_is_down(pooling, request):
     request.getfixturevalue(pooling)

@@ -143,6 +143,7 @@ def test_messages_to_the_queues_of_two_databases_wait_for_both(far, die_at):
         assert visible(*BOTH) == [101, 101]
 
 
+@pytest.mark.cases(ci=1)
 def test_atomic_job_succeeds_once_while_its_commit_is_pending(far, job_on, settings, monkeypatch):
     options = settings.COORDINATION.get("TRANSACTIONS", {}) | {"DEADLINE": 4}
     # Otherwise the inbox's database would commit last.
@@ -234,6 +235,7 @@ def run_bank(block, far, servers):
     return entries("default") ^ entries(FAR)
 
 
+@pytest.mark.cases(ci=1)
 def test_bank_keeps_its_total_while_callers_the_sweeper_and_each_server_are_killed(
     far, servers, block_on
 ):

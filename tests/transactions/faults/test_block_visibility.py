@@ -33,7 +33,10 @@ from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import ALIASES, amount, execute, prepared
 
 __all__ = ["four_ledgers"]
-pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest=1),
+]
 
 BOTH = ("default", "bank_a")
 BANKS = ("bank_a", "bank_b")
@@ -64,7 +67,7 @@ def with_participant():
 
 
 @pytest.mark.guarantee(name="commit-order")
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize(
     ("work", "step", "order"),
     [
@@ -106,7 +109,6 @@ def pause_a_checkout(monkeypatch):
 
 
 @pytest.mark.guarantee(name="commit-order")
-@pytest.mark.core
 def test_block_waits_again_when_it_returns_to_a_database(pause_a_checkout):
     with atomic():
         amount("bank_a")
@@ -125,7 +127,6 @@ def test_fetching_from_a_cursor_counts_as_a_turn(pause_a_checkout):
     assert seen == [101, 101]
 
 
-@pytest.mark.core
 def test_advisory_lock_in_a_database_that_is_not_written_guards_after_a_crash(tmp_path):
     @atomic
     def guarded(work):
@@ -137,7 +138,6 @@ def test_advisory_lock_in_a_database_that_is_not_written_guards_after_a_crash(tm
     assert guarded(partial(amount, "bank_b")) == 101
 
 
-@pytest.mark.core
 def test_undecided_commit_stops_no_block_and_is_not_aborted(tmp_path):
     with paused_at(UNDECIDED, checkout, tmp_path):
         assert read(*BOTH) == [100, 100]
@@ -146,7 +146,6 @@ def test_undecided_commit_stops_no_block_and_is_not_aborted(tmp_path):
     assert visible(*BOTH) == [101, 101]
 
 
-@pytest.mark.core
 def test_commit_whose_decider_is_down_stops_no_unrelated_block(tmp_path):
     kill_at(DECIDED, checkout, tmp_path)
 
@@ -172,7 +171,6 @@ def test_block_fails_if_it_cannot_see_the_rest_of_a_commit(tmp_path, settings):
         read("bank_a", "default")
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("block", [atomic, partial(distributed_atomic, *BOTH, deadline=60)])
 def test_wait_neither_fixes_the_snapshot_nor_prevents_set_transaction(block):
     with block():
@@ -185,7 +183,6 @@ def test_wait_neither_fixes_the_snapshot_nor_prevents_set_transaction(block):
         assert read(*BOTH) == [100, 101]
 
 
-@pytest.mark.core
 def test_read_fence_applies_a_decided_commit(tmp_path):
     kill_at(DECIDED, checkout, tmp_path)
 
@@ -194,7 +191,7 @@ def test_read_fence_applies_a_decided_commit(tmp_path):
     assert visible(*BOTH) == [101, 101]
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("order", [BOTH, BOTH[::-1]])
 @pytest.mark.parametrize(
     "guard", ["SELECT FROM ledger FOR UPDATE", "SELECT pg_advisory_xact_lock(7)"]

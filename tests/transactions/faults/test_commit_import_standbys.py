@@ -11,7 +11,7 @@ from tests.support.transactions.ledger import execute
 from tests.support.transactions.private_server import connected_to, migrated_pair
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 WAITING = "SELECT datname FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 

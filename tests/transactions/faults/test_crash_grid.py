@@ -58,7 +58,6 @@ __all__ = ["routed_service", "started_service"]
 SOAKS = "SOAK_MINUTES" in os.environ
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),
-    pytest.mark.slow,
     pytest.mark.timeout(0 if SOAKS else 900),
 ]
 SEED = int(os.environ.get("GRID_SEED", "1"))
@@ -201,6 +200,7 @@ def test_grid_covers_every_failpoint_in_the_code(plan: Plan) -> None:
     assert len(plan.deaths) >= LEAST
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("victim", ["caller", "worker", "sweeper"])
 def test_process_killed_at_any_step_only_delays_the_transaction(
     victim: str, scene: Scene, plan: Plan, service: ExampleServiceProcess
@@ -213,6 +213,7 @@ def test_process_killed_at_any_step_only_delays_the_transaction(
     assert_whole(scene, service)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("actor", ["caller", "worker"])
 def test_result_survives_a_kill_at_every_step(
     actor: str, scene: Scene, service: ExampleServiceProcess
@@ -227,7 +228,7 @@ def test_result_survives_a_kill_at_every_step(
     assert_whole(scene, service)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("actor", ["caller", "worker"])
 @pytest.mark.parametrize("protocol", ["2pc", "saga"])
 def test_no_payment_is_forgotten_if_the_deadline_passes_after_a_kill_at_any_step(
@@ -256,7 +257,7 @@ def batches(plan: Plan, victim: str) -> Iterator[list[Death]]:
         yield some
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("victim", grid.SERVERS)
 def test_server_crash_at_any_step_only_delays_the_transaction(
     victim: str,

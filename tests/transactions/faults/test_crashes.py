@@ -16,7 +16,6 @@ from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.alone,
-    pytest.mark.slow,
     pytest.mark.timeout(600),
     pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"]),
 ]
@@ -81,7 +80,7 @@ def test_killing_any_process_at_any_step_keeps_accounts_balanced(run: CrashRun) 
     assert run.never_hit() == set()
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("run", ["redis", "rabbitmq"], indirect=True)
 def test_sampled_kills_keep_accounts_balanced(run: CrashRun) -> None:
     check(run, sample(SEED, 10))

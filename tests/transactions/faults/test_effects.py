@@ -105,7 +105,7 @@ def sweep_until_it_ended(gid: str) -> str:
     raise AssertionError(list(Branch.objects.filter(transaction=gid).values()))
 
 
-@pytest.mark.sample(6)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("effect", "step"), list(product(HELD, COMMIT)), indirect=["effect"])
 def test_crash_at_any_step_of_a_commit_loses_and_duplicates_nothing(
     effect: Effect, step: str, tmp_path: Path
@@ -119,7 +119,7 @@ def test_crash_at_any_step_of_a_commit_loses_and_duplicates_nothing(
     assert (effect.seen(), other.seen()) == (1, 1)
 
 
-@pytest.mark.sample(5)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("effect", "step"), list(product(PREPARED, LAST)), indirect=["effect"])
 def test_crash_of_a_postgresql_effect_loses_and_duplicates_nothing(
     effect: Effect, step: str, tmp_path: Path
@@ -134,7 +134,7 @@ def test_crash_of_a_postgresql_effect_loses_and_duplicates_nothing(
     assert (effect.seen(), other.seen()) == (seen, seen)
 
 
-@pytest.mark.sample(8)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("effect", "step"), list(product(HELD, ABORT)), indirect=["effect"])
 def test_crash_at_any_step_of_an_abort_leaves_nothing(
     effect: Effect, step: str, tmp_path: Path
@@ -154,7 +154,7 @@ def test_crash_at_any_step_of_an_abort_leaves_nothing(
     effect.do()  # its capacity is available again
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.parametrize("effect", HELD, indirect=True)
 def test_process_paused_past_the_deadline_takes_no_hold(effect: Effect, tmp_path: Path) -> None:
     effect.room = None if effect.using == "rabbitmq" else 1

@@ -24,11 +24,7 @@ from tests.support.transactions.effects import Added, Effect, Published
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(240),
-    pytest.mark.django_db(transaction=True, databases=ALIASES),
-]
+pytestmark = [pytest.mark.timeout(240), pytest.mark.django_db(transaction=True, databases=ALIASES)]
 AGENTS, KILLS = 3, 25
 # Skip transactions that are still running: locking their rows in another order would deadlock.
 DUE = """

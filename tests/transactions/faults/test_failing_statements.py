@@ -12,11 +12,7 @@ from tests.support.transactions import broker, ledger
 from tests.support.transactions.crashes.statement_proxy import ERROR, ERROR_TEXT, KINDS, OUTAGE
 from tests.support.transactions.crashes.transaction_forms import FORMS
 
-pytestmark = [
-    pytest.mark.django_db(transaction=True, databases=ALIASES),
-    pytest.mark.slow,
-    pytest.mark.timeout(600),
-]
+pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.timeout(600)]
 
 EFFECT = """
 CREATE TABLE effect (
@@ -86,7 +82,7 @@ def possible_causes(report):
         yield "cancelled by the test"
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("flags", [[], ["-O"]], ids=["asserts", "optimized"])
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.usefixtures("effect_tables", "redis_quorum")

@@ -103,7 +103,7 @@ def _ledgers(transactional_db: None) -> Iterator[None]:
         yield
 
 
-@pytest.mark.sample(3)
+@pytest.mark.cases(ci=3)
 @pytest.mark.parametrize("start_transaction", [alone, beside, step])
 @pytest.mark.parametrize("name", ["xa", "tcc"])
 def test_database_frozen_during_a_body_blocks_the_caller_only_until_the_deadline(
@@ -197,7 +197,7 @@ def test_database_frozen_after_a_failed_body_does_not_block_the_caller(
     assert sweep_until_it_ended(tx.gid).outcome == "aborted"
 
 
-@pytest.mark.sample(3)
+@pytest.mark.cases(ci=3)
 @pytest.mark.parametrize(
     "duty",
     [

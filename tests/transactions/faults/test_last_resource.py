@@ -59,8 +59,7 @@ def assert_whole(row: Transaction) -> None:
     assert (row.heuristic, prepared("bank_a"), prepared("bank_b")) == ("", [], [])
 
 
-@pytest.mark.core
-@pytest.mark.sample(5)
+@pytest.mark.cases(ci=5)
 @pytest.mark.parametrize("point", ["at once", *AFTER])
 @pytest.mark.parametrize("late", [False, True])
 def test_caller_killed_around_the_last_commit_follows_that_commit(
@@ -77,6 +76,7 @@ def test_caller_killed_around_the_last_commit_follows_that_commit(
     assert_whole(row)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("point", ["branch.vote.before", "branch.vote.after", "branch.ack.before"])
 def test_caller_killed_after_last_resource_votes_no_rolls_back(point: str, tmp_path: Path) -> None:
     tx = sale(refuse=True)
@@ -88,6 +88,7 @@ def test_caller_killed_after_last_resource_votes_no_rolls_back(point: str, tmp_p
     assert_whole(row)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("point", ["at once", *AFTER[:4]])
 def test_killed_worker_is_recovered_by_redelivery(point: str, tmp_path: Path) -> None:
     with by_workers(participants="test.*"):
@@ -102,7 +103,6 @@ def test_killed_worker_is_recovered_by_redelivery(point: str, tmp_path: Path) ->
     assert_whole(row)
 
 
-@pytest.mark.core
 def test_postgresql_restart_before_the_last_commit_only_delays_it(
     servers: Servers,
 ) -> None:
@@ -118,7 +118,6 @@ def test_postgresql_restart_before_the_last_commit_only_delays_it(
     assert_whole(row)
 
 
-@pytest.mark.core
 def test_last_commit_with_a_lost_reply_is_not_repeated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -68,7 +68,7 @@ def assert_whole(row: Transaction, using: str = "bank_a") -> None:
     assert (row.heuristic, [prepared(alias) for alias in ALIASES]) == ("", [[], [], []])
 
 
-@pytest.mark.sample(6)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("using", ["bank_a", "default"])
 @pytest.mark.parametrize("point", POINTS)
 def test_caller_killed_while_nesting_only_delays_the_transaction(
@@ -83,6 +83,7 @@ def test_caller_killed_while_nesting_only_delays_the_transaction(
     assert_whole(row, using)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("point", POINTS[1:6])
 def test_killed_nested_transaction_rolls_back_after_the_deadline(
     point: str, tmp_path: Path
@@ -97,6 +98,7 @@ def test_killed_nested_transaction_rolls_back_after_the_deadline(
     assert_whole(row)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("point", POINTS[:7])
 def test_killed_worker_is_recovered_by_redelivery(point: str, tmp_path: Path) -> None:
     with by_workers(participants="test.*"):
@@ -111,6 +113,7 @@ def test_killed_worker_is_recovered_by_redelivery(point: str, tmp_path: Path) ->
     assert_whole(row)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("other", ["less", "more"])
 def test_body_that_enlists_different_work_on_retry_votes_no(other: str, tmp_path: Path) -> None:
     tx = order()

@@ -43,7 +43,6 @@ def only() -> Transaction:
     return Transaction.objects.get()
 
 
-@pytest.mark.core
 def test_voted_branches_finish_while_the_coordinator_is_unreachable(
     die_at: Callable[..., None],
 ) -> None:
@@ -192,7 +191,6 @@ def test_outcome_is_unknown_without_a_majority_and_is_decided_later(
     assert prepared() == []
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("options", [{"protocol": "paxos"}, {"register": "paxos"}], ids=str)
 def test_nothing_is_prepared_before_the_quorum_is_bootstrapped(servers_of_quorum, elect, options):
     def transfer():

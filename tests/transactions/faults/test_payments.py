@@ -72,6 +72,7 @@ def route(request):
         yield request.param
 
 
+@pytest.mark.cases(ci=1)
 def test_every_charge_ends_with_an_order_or_a_refund(shop, route):
     def is_covered(checkout):
         return checkout.was_struck and shop.ending(checkout) == checkout.case.ending

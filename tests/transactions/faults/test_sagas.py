@@ -74,7 +74,7 @@ def saga(enlist: Enlist) -> DistributedTransaction:
     return tx
 
 
-@pytest.mark.sample(6)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("enlist", "at", "point"), COMMITS, ids=case)
 def test_caller_killed_at_any_step_of_a_commit_only_delays_it(
     enlist: Enlist, at: str, point: str, tmp_path: Path
@@ -88,8 +88,7 @@ def test_caller_killed_at_any_step_of_a_commit_only_delays_it(
     assert_all_or_nothing(row)
 
 
-@pytest.mark.core
-@pytest.mark.sample(5)
+@pytest.mark.cases(ci=5)
 @pytest.mark.parametrize(("enlist", "at", "point"), ABORTS, ids=case)
 def test_a_caller_killed_at_any_step_of_an_abort_leaves_nothing_done(
     enlist: Enlist, at: str, point: str, tmp_path: Path
@@ -104,7 +103,7 @@ def test_a_caller_killed_at_any_step_of_an_abort_leaves_nothing_done(
     assert_all_or_nothing(row)
 
 
-@pytest.mark.sample(6)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("enlist", "at", "point"), COMMITS, ids=case)
 def test_killed_saga_is_compensated_after_the_deadline_unless_decided(
     enlist: Enlist, at: str, point: str, tmp_path: Path
@@ -120,7 +119,7 @@ def test_killed_saga_is_compensated_after_the_deadline_unless_decided(
     assert_all_or_nothing(row)
 
 
-@pytest.mark.sample(3)
+@pytest.mark.cases(ci=3)
 @pytest.mark.parametrize("at", ["1.action", "2.action", "3.action"])
 @pytest.mark.parametrize("enlist", [enlist_three, enlist_pivot], ids=case)
 def test_step_killed_halfway_has_no_effect(enlist: Enlist, at: str, tmp_path: Path) -> None:
@@ -149,7 +148,7 @@ def test_compensation_killed_halfway_has_no_effect(at: str, tmp_path: Path) -> N
 PUBLISH = ("tx.publish.before", "tx.publish.after")
 
 
-@pytest.mark.sample(5)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("enlist", "at", "point"),
     [
@@ -193,8 +192,7 @@ def test_worker_killed_while_requesting_the_next_step_loses_nothing(
     assert journal() == ["action 1", "action 2", "action 2"]
 
 
-@pytest.mark.core
-@pytest.mark.sample(4)
+@pytest.mark.cases(ci=4)
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.parametrize("enlist", [enlist_three, enlist_pivot, refused], ids=case)
 def test_messages_that_are_lost_late_and_repeated_in_any_order_change_nothing(
@@ -222,7 +220,7 @@ def test_messages_that_are_lost_late_and_repeated_in_any_order_change_nothing(
     assert_all_or_nothing(row)
 
 
-@pytest.mark.sample(3)
+@pytest.mark.cases(ci=3)
 @pytest.mark.parametrize("at", ["1.action", "2.action", "3.action"])
 @pytest.mark.parametrize("enlist", [enlist_three, enlist_pivot], ids=case)
 def test_postgresql_restart_during_a_step_only_delays_it(
@@ -278,7 +276,7 @@ def test_commit_with_a_lost_reply_is_not_repeated(at: str, monkeypatch: pytest.M
     assert journal().count("action 1") == 1
 
 
-@pytest.mark.sample(3)
+@pytest.mark.cases(ci=3)
 @pytest.mark.parametrize(
     ("enlist", "at"),
     [

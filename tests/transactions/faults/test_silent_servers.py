@@ -119,7 +119,7 @@ def test_a_task_that_the_broker_did_not_confirm_is_sent_later() -> None:
     assert {each.task for each in broker.messages("test.mail")} == {"test.mail", "test.then"}
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.alone
 @pytest.mark.parametrize("outage", [silent_broker, partial(silent_database, "bank_b")])
 def test_sweeper_decides_while_a_server_is_silent(

@@ -47,7 +47,7 @@ def balanced() -> bool:
     return amounts() == ((90, 110) if only().outcome == "committed" else (100, 100))
 
 
-@pytest.mark.sample(6)
+@pytest.mark.cases(ci=6)
 @pytest.mark.parametrize("expired", [False, True], ids=["in time", "late"])
 @pytest.mark.parametrize("step", STEPS)
 def test_new_leader_agrees_with_the_killed_one(
@@ -64,7 +64,6 @@ def test_new_leader_agrees_with_the_killed_one(
     assert prepared() == []
 
 
-@pytest.mark.core
 def test_deadline_commits_after_one_precommit(die_at: Callable[..., None]) -> None:
     die_at("branch.precommit.after", move)
     assert Barrier.objects.using("bank_a").count() + Barrier.objects.using("bank_b").count() == 1
@@ -76,7 +75,6 @@ def test_deadline_commits_after_one_precommit(die_at: Callable[..., None]) -> No
     assert "pre-committed" in only().reason
 
 
-@pytest.mark.core
 def test_deadline_aborts_before_any_precommit(
     die_at: Callable[..., None],
 ) -> None:

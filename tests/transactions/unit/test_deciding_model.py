@@ -11,6 +11,7 @@ from tests.support.transactions import deciding_model as model
 from tests.support.transactions.deciding_model import Model, Server, Violation
 
 
+@pytest.mark.guarantee(name="commit-order")
 def test_no_state_breaks_a_guarantee():
     states = Model(unable=("jobs",)).check()
 
@@ -57,7 +58,7 @@ def ignoring(**constants):
     return weaken
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(quick=1, ci=1)
 @pytest.mark.parametrize(
     "facts",
     [

@@ -31,7 +31,7 @@ def record_of(history: History) -> ProjectedTransaction:
     return record
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @given(histories())
 def test_every_prefix_of_a_history_gives_a_valid_record(events: list[StoreEvent]):
     record = None
@@ -48,7 +48,7 @@ def test_every_prefix_of_a_history_gives_a_valid_record(events: list[StoreEvent]
         assert json.loads(json.dumps(record.as_row())) == record.as_row()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @given(histories(), st.data())
 def test_a_replay_gives_the_same_record_wherever_it_was_interrupted(
     events: list[StoreEvent], data: st.DataObject

@@ -187,7 +187,7 @@ def brute_force(history: list[RecordedCall]) -> bool:
     return False
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @settings(max_examples=300, deadline=None)
 @given(histories())
 def test_checker_agrees_with_brute_force(history: list[RecordedCall]) -> None:

@@ -115,8 +115,7 @@ def decided_branches(rules: Rules, bounds: Bounds) -> set[tuple[str, object]]:
     return {(s.outcome, branch) for s in states if s.outcome for branch in s.branches}
 
 
-@pytest.mark.sample(4)
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize("bounds", BOUNDS, ids=str)
 def test_every_state_is_safe_and_terminates_once_faults_stop(bounds: Bounds) -> None:
     found, _ = explored(bounds)
@@ -152,8 +151,7 @@ def test_exploring_decided_branches_separately_loses_no_state(bounds: Bounds) ->
     assert decided_branches(Rules(), bounds) == decided_branches(Coupled(), bounds)
 
 
-@pytest.mark.sample(12)
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=2)
 @pytest.mark.parametrize("mutant", [*MUTANTS, *SAGA_MUTANTS], ids=lambda mutant: mutant.__name__)
 def test_injected_bug_is_found(mutant: type[Mutant]) -> None:
     found = explore(mutant(), mutant.bounds)

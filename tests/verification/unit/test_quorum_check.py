@@ -48,7 +48,7 @@ def test_every_order_of_events_keeps_one_value(bounds: Bounds) -> None:
     assert found.chosen == proposed, "not every outcome was reached"
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=3)
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
 def test_every_injected_paxos_bug_is_found(mutant: type[Mutant]) -> None:
     for bounds in [LATE_RESTARTED] if mutant is AnswersToAnyBallotCount else MUTANT_BOUNDS:

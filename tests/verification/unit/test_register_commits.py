@@ -29,7 +29,7 @@ def test_paxos_commit_is_safe_and_terminates() -> None:
     assert found.states > 1_000
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_three_phase_commit_with_a_register_is_safe_and_terminates() -> None:
     found = search(ThreePhase(2))
     print(f"\nthree-phase commit, 2 branches: {found}")
@@ -89,7 +89,7 @@ PAXOS_MUTANTS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize("name", PAXOS_MUTANTS)
 def test_a_defect_in_paxos_commit_is_found(name: str) -> None:
     found = search(PaxosCommit(3 if "majority" in name else 2, PAXOS_MUTANTS[name]))

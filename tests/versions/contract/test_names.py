@@ -13,6 +13,7 @@ from tests.support.threads import at_once
 from tests.support.unusual_arguments import unusual_names
 
 
+@pytest.mark.cases(quick=1)
 def test_unwritten_value_is_none_at_version_0(store: str, name: str) -> None:
     assert read(store, name) == (None, 0)
 
@@ -187,7 +188,7 @@ def test_nested_attempts_on_one_name_are_rejected(store: str, name: str) -> None
     assert read(store, f"{name}:other") == (5, 1)
 
 
-@pytest.mark.sample(1, of="store")
+@pytest.mark.cases(ci=1, of="store")
 def test_non_json_value_is_rejected_immediately(store: str, name: str) -> None:
     for value, match in ((object(), "JSON cannot"), (2**53, "beyond"), ("x" * 300_000, "limit is")):
         with pytest.raises(InvalidArgument, match=match):

@@ -31,7 +31,6 @@ for _ in range(20):
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("using", ["default"], indirect=True)
 def test_processes_that_increment_together_end_with_the_exact_sum(
     using: str, name: str, process_environment: dict[str, str]

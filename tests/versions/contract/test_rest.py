@@ -9,7 +9,7 @@ from coordination.versions.rest import VersionConflict, VersionedSerializerMixin
 from tests.support.guarded.forms import changed_just_before_the_save, stored
 from tests.support.guarded.models import Document, Owner
 
-pytestmark = pytest.mark.usefixtures("on_postgresql")
+pytestmark = [pytest.mark.usefixtures("on_postgresql"), pytest.mark.cases(oldest="all")]
 ACTIONS = {"get": "retrieve", "post": "create", "put": "update", "patch": "partial_update"}
 
 

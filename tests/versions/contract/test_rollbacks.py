@@ -289,6 +289,7 @@ def test_version_loaded_after_the_other_fields_hides_no_change(using):
         overtaken.save()
 
 
+@pytest.mark.cases(oldest="all")
 @pytest.mark.skipif(django.VERSION < (6, 1), reason="Django has no fetch modes")
 def test_version_loaded_with_fetch_peers_hides_no_change(using):
     rows = [create(using), create(using)]

@@ -14,7 +14,8 @@ from tests.support.guarded.models import Document, Letter, LooseDocument, Owner
 from tests.support.threads import at_once, disconnected
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.core
+pytestmark = pytest.mark.cases(quick=1)
+
 
 BLOCKED = "SELECT count(*) FROM pg_locks WHERE NOT granted"
 

@@ -13,6 +13,8 @@ from django.db.models import F
 from coordination.exceptions import ConflictError, InvalidArgument
 from tests.support.guarded.models import Author, Document, Letter, Note
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 
 def made(using: str, **values: Any) -> Document:
     return Document.objects.using(using).create(title="a", **values)

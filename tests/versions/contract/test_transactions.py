@@ -26,6 +26,7 @@ def titles(using: str) -> list[str]:
     return list(Document.objects.using(using).order_by("pk").values_list("title", flat=True))
 
 
+@pytest.mark.cases(quick="all")
 def test_conflict_rolls_back_the_whole_block(using: str, name: str) -> None:
     for attempt in optimistic(name, using=using):
         with attempt as a:
@@ -171,7 +172,6 @@ def test_no_retry_inside_a_snapshot_transaction(using: str, name: str, level: st
     assert tried == [1]
 
 
-@pytest.mark.slow
 @on_postgresql_alone
 def test_deadlock_is_retried(using: str, name: str) -> None:
     rows = [Document.objects.using(using).create(title=str(n)) for n in range(2)]

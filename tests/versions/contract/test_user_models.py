@@ -136,13 +136,13 @@ def test_other_fields_of_a_fenced_user_need_a_token(users):
         users.update(name="renamed")
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     "bases",
     [
         "FencedModel, VersionedModel, AbstractUser",
         *(
-            pytest.param(bases, marks=pytest.mark.slow)
+            bases
             for guard in ("VersionedModel", "FencedModel")
             for bases in (f"{guard}, AbstractUser", f"AbstractUser, {guard}")
         ),

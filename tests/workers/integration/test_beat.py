@@ -20,9 +20,6 @@ from tests.support.transactions import broker
 from tests.support.waiting import pass_time, until
 from tests.support.workers.beats import NAME, QUEUE, beating
 
-pytestmark = pytest.mark.slow
-
-
 Begin = Callable[[float], SharedScheduler]
 BEAT = ("-m", "celery", "--quiet", "--app", "tests.support.workers.beats", "beat", "--pidfile=")
 
@@ -59,7 +56,6 @@ def tick_for(scheduler: SharedScheduler, seconds: float) -> None:
         pass_time(min(left, max(0.0, scheduler.tick())))
 
 
-@pytest.mark.core
 def test_only_one_of_several_beats_sends_each_run(begin: Begin) -> None:
     beats = [begin(0.2) for _ in range(4)]
     began = time.monotonic()

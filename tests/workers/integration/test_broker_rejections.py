@@ -2,12 +2,15 @@
 
 import secrets
 
+import pytest
 from celery import Celery
 
 from coordination.base.celery_api import routing
 from coordination.connections.celery.broker import broker_of
 from coordination.transactions.core.types import Phase
 from coordination.transactions.messaging import dispatch
+
+pytestmark = pytest.mark.cases(newest="all")
 
 
 def test_request_that_rabbitmq_rejects_is_left_to_the_sweeper(rabbitmq_url, monkeypatch):

@@ -11,6 +11,8 @@ from tests.support.connections.rabbitmq_node import Node
 from tests.support.deadlines import within
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(newest="all")
+
 
 @pytest.fixture
 def app(rabbitmq_url: str, monkeypatch: pytest.MonkeyPatch) -> Celery:
@@ -32,7 +34,6 @@ def test_rabbitmq_reports_queue_lengths(app: Celery, kind: str) -> None:
     until(lambda: backlog.backlog(wanted) == wanted)
 
 
-@pytest.mark.slow
 def test_queue_that_may_not_be_inspected_is_not_reported_as_empty(app: Celery) -> None:
     name = f"test.{secrets.token_hex(4)}"
     with app.connection_for_write() as connection:

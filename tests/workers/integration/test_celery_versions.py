@@ -20,6 +20,8 @@ from tests.support.partitions.network import Network
 from tests.support.stack import Stack
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(oldest="all")
+
 SHARED = "coordination.workers.beat.SharedScheduler"
 WORKER = (
     "-m",
@@ -67,8 +69,7 @@ def test_worker_does_not_consume_a_queue_that_it_sent_to(app):
     assert list(app.amqp.queues.consume_from) == ["celery"]
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("pool", ["prefork", "gevent"])
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_worker_consumes_and_sends_heartbeats_after_a_poll_got_no_reply(

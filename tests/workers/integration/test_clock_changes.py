@@ -48,9 +48,8 @@ def test_beat_restarted_in_the_repeated_hour_sends_a_daily_task_once(own_redis, 
     broker.clear()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.skipif(SCHEDULES_BY_WALL_CLOCK, reason="needs Celery 5.7, as check W270 says")
-@pytest.mark.sample(1)
 @pytest.mark.parametrize(("use_tz", "sqlite"), [(True, True), (False, True), (False, False)])
 def test_database_beats_keep_their_interval_over_the_repeated_hour(
     own_redis, tmp_path, use_tz, sqlite

@@ -18,6 +18,8 @@ from tests.support.partitions.network import Network
 from tests.support.waiting import until
 from tests.support.workers.apps import temporary_app
 
+pytestmark = pytest.mark.cases(oldest="all", newest="all")
+
 on_rabbitmq = pytest.mark.parametrize("url", ["rabbitmq"], indirect=True)
 
 
@@ -76,7 +78,7 @@ def test_tasks_and_canvases_arrive_without_the_connections_of_the_project(app):
     assert waiting(app) >= 6
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_silent_broker_fails_each_send_by_the_deadline(app, network, monkeypatch):
     monkeypatch.setattr(celery_broker, "TIMEOUT_S", 600.0)
     send()
@@ -136,7 +138,6 @@ def test_task_that_no_queue_receives_is_not_sent(app):
         send(signature("shop.mail", exchange=app.conf.task_default_queue, routing_key="typo"))
 
 
-@pytest.mark.slow
 @on_rabbitmq
 def test_task_that_a_full_queue_rejects_is_not_sent(app):
     limit = {"x-max-length": 1, "x-overflow": "reject-publish"}
@@ -146,7 +147,6 @@ def test_task_that_a_full_queue_rejects_is_not_sent(app):
         send()
 
 
-@pytest.mark.slow
 @on_rabbitmq
 def test_deleted_queue_is_declared_again(app, node):
     send()

@@ -2,14 +2,11 @@
 
 from types import SimpleNamespace
 
-import pytest
-
 from coordination.runtime import clock, retry
 from coordination.workers.heartbeats.sender import INTERVAL_S, ProcessHeartbeat
 from coordination.workers.heartbeats.types import ProcessKind, ProcessStatus
 
 
-@pytest.mark.slow
 def test_the_heartbeat_after_a_failed_one_is_not_skipped(own, monkeypatch):
     reports = []
 

@@ -53,7 +53,7 @@ def causes():
     return [problem.cause for problem in read_health(fresh=True).problems]
 
 
-@pytest.mark.parametrize("is_pooled", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_pooled", [False, True])
 def test_a_sweeper_that_never_started_or_fell_silent_is_missing(request, is_pooled):
     if is_pooled:
         request.getfixturevalue("pool")
@@ -92,7 +92,6 @@ def test_silence_proves_nothing_just_after_the_server_has_started(monkeypatch):
     assert sweeper.detail == "status unknown: no heartbeat was read"
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("private_database")
 def test_a_pending_migration_is_no_outage():
     observer_reported(ago_s=-3600)

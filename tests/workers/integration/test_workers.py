@@ -56,7 +56,6 @@ def last_heartbeat(name: str) -> LastHeartbeat | None:
     return next((each for each in known().read() if each.name == name), None)
 
 
-@pytest.mark.slow
 def test_worker_reports_its_tasks_and_is_removed_on_shutdown(
     process_environment: dict[str, str], servers: Servers
 ) -> None:
@@ -81,7 +80,6 @@ def test_worker_reports_its_tasks_and_is_removed_on_shutdown(
     assert last_heartbeat("roster@here") is None
 
 
-@pytest.mark.slow
 def test_page_reports_a_queue_without_a_live_consumer() -> None:
     tell("prepare@a", "bank.prepare", ago_s=60)
     tell("rest@a", "bank.finish", "bank.decide", "bank.call", ago_s=-3_600)  # never turns silent

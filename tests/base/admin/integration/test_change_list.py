@@ -11,7 +11,7 @@ from coordination.queues.observe.records import MessageRecord
 from coordination.transactions.stores.tables import Transaction
 from tests.support.dashboard.users import make_user, signed_in
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.cases(oldest="all")]
 LIST = "admin:coordination_transaction_changelist"
 GIDS = [f"shop-00000000-{number:016}" for number in range(6)]
 
@@ -44,6 +44,7 @@ def listed(client, query):
     return [GIDS.index(row.gid) for row in page.context["cl"].result_list]
 
 
+@pytest.mark.cases(quick=1)
 def test_list_states_its_window_and_links_to_more(client):
     page = client.get(reverse(LIST))
 

@@ -17,7 +17,7 @@ from tests.support.dashboard import counters
 from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import WITH_LEDGERS
 
-pytestmark = WITH_LEDGERS
+pytestmark = [*WITH_LEDGERS, pytest.mark.cases(oldest="all")]
 LIST = "admin:coordination_transaction_changelist"
 REASON = "the caller <b>died</b> and will not come back"
 

@@ -37,7 +37,7 @@ HEAVY = re.compile(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_admin_pages_and_their_checks_import_no_action_store_or_client():
     done = subprocess.run(
         [sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=False

@@ -5,14 +5,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.support.connections.mariadb import DRIVER
 
 ROOT = Path(__file__).resolve().parents[4]
 
 
-@pytest.mark.slow
 def test_contract_of_guarded_rows_holds_on_mysql(mariadb, tmp_path):
     settings = {
         "INSTALLED_APPS": ["coordination", "tests.support.guarded"],

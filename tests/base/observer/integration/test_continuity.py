@@ -119,7 +119,6 @@ def test_only_a_restart_from_an_old_snapshot_is_a_loss(own):
     assert round(LossReport.objects.get().since.timestamp() * 1e6) == saved_us
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lags", [False, True])
 def test_failover_is_a_loss_only_if_the_replica_lagged(own, replica, settings, lags):
     losses()
@@ -146,7 +145,6 @@ def test_pointing_a_store_at_an_unrelated_server_is_no_loss(own, settings, tmp_p
         other.kill()
 
 
-@pytest.mark.slow
 def test_every_node_of_a_cluster_is_checked_and_resharding_is_no_loss(redis_cluster, clustered):
     running = a_monitor(clustered)
     keys = [f"{{{tag}}}" for tag in registry.redis_store(clustered).hash_tag_per_primary()]
@@ -274,8 +272,7 @@ def test_copy_of_a_database_is_trusted_only_if_an_observer_ran(own, is_watched):
     assert found == ([] if is_watched else [(COORDINATOR, "replaced")])
 
 
-@pytest.mark.sample(4)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("later_changes", [0, 1, 6])
 @pytest.mark.parametrize("damage", ["none", "cap", "newest entry", "stream"])
 def test_stream_that_went_back_is_a_loss_unless_its_cap_explains_it(

@@ -45,7 +45,6 @@ def others() -> Iterator[list[psycopg.Connection[Any]]]:
         yield [stack.enter_context(psycopg.connect(**parameters)) for _ in range(2)]
 
 
-@pytest.mark.slow
 def test_rows_and_size_level_off() -> None:
     sizes, step = [], 100
     for number in range(12):

@@ -62,7 +62,6 @@ def age_batches() -> None:
     run_sql("UPDATE concord_lock_record SET changed_at = changed_at - interval '8 days'")
 
 
-@pytest.mark.slow
 @hypothesis_settings(max_examples=25, deadline=None)
 @given(event_lists())
 def test_sql_and_python_decode_a_batch_alike(events: list[StoreEvent]) -> None:
@@ -143,7 +142,6 @@ def test_one_delete_removes_events_from_several_batches(own: OwnRedis) -> None:
     assert stored() == (0, 2)
 
 
-@pytest.mark.slow
 def test_dump_flush_and_load_keep_each_event_once(on_postgresql: None, tmp_path: Path) -> None:
     use("a", 2)
     observe()
@@ -196,7 +194,6 @@ def test_pruned_batches_leave_a_history_that_rebuilds(own: OwnRedis) -> None:
     assert (record("kept").owner, record("kept").version) == ("keeper", 3)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("private_database")
 def test_history_of_one_row_per_event_migrates_unchanged(own: OwnRedis) -> None:
     use("a", 5)

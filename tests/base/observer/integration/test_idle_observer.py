@@ -132,7 +132,6 @@ def holding():
     return set(Verdict.objects.filter(state="HOLDS").values_list("name", flat=True))
 
 
-@pytest.mark.slow
 def test_resting_loops_send_no_sql_and_their_evidence_stays_fresh(own_redis, monkeypatch):
     # With a third database, blocks could commit where the poller cannot see it.
     monkeypatch.setattr(importing, "postgresql_aliases", lambda: ["default", "bank_a"])
@@ -159,7 +158,7 @@ def store(request):
         yield request.param
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 def test_damage_without_an_event_ends_the_rest(own_redis, store):
     running = resting_after(store)
     assert holding() == VERDICTS
@@ -205,7 +204,6 @@ def test_a_store_is_only_as_fresh_as_the_shards_of_the_other_observer():
     assert "lock:redis" not in stale()
 
 
-@pytest.mark.slow
 def test_loops_step_by_themselves_while_the_poll_fails():
     running = resting_after()
     running.resting.subscribe(["1 / 0"])
@@ -228,7 +226,6 @@ def test_a_write_to_a_cache_ends_the_rest(own_redis, settings):
         caches["default"].tiers.close()
 
 
-@pytest.mark.slow
 def test_only_a_viewer_shortens_the_pause_between_batches():
     running, pauses = resting_after(), []
     for _ in range(2):

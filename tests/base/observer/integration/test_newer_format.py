@@ -61,7 +61,6 @@ def is_standing_by():
     return Cursor.objects.filter(name=STANDBY_CURSOR).exists()
 
 
-@pytest.mark.slow
 def test_running_observer_stands_by_and_resumes(caplog):
     counter("before").add()
     with observing():
@@ -92,7 +91,6 @@ def test_starting_observer_runs_no_step():
     assert steps == []
 
 
-@pytest.mark.slow
 def test_newer_observer_keeps_its_verdicts_and_health_has_only_a_notice():
     counter("before").add()
     until(lambda: call_command("concord", "observe", "--once") or holds())

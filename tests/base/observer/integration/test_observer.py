@@ -205,7 +205,6 @@ def test_a_database_behind_its_feed_begins_a_new_epoch() -> None:
     assert last_seq(feed) == Cursor.objects.get(name="feed").seq
 
 
-@pytest.mark.slow
 def test_records_update_during_a_redis_outage_and_the_feed_is_repaired(
     own_redis: OwnRedis,  # noqa: F811
 ) -> None:

@@ -103,7 +103,6 @@ def test_models_and_rebuild_see_packed_records(packed):
     assert rows_in("packed_record", "name_record") == [0, 0]
 
 
-@pytest.mark.slow
 def test_pages_search_and_admin_find_packed_records(packed):
     client = signed_in(make_user("root", is_staff=True, is_superuser=True))
     message = MessageRecord.objects.last().message
@@ -228,7 +227,6 @@ def test_event_during_packing_reaches_the_only_record_of_its_message(routine, is
     assert rows_in("packed_record") == [0 if is_killed else 1]
 
 
-@pytest.mark.slow
 def test_nothing_is_left_after_the_retention(packed, settings):
     settings.COORDINATION = settings.COORDINATION | {"HISTORY": 1}
 
@@ -240,7 +238,6 @@ def test_nothing_is_left_after_the_retention(packed, settings):
     assert not Event.objects.filter(object="lock").exists()
 
 
-@pytest.mark.slow
 def test_limits_on_the_number_of_records_include_packed_ones(packed, monkeypatch):
     use("order:0")
     queue("packed").publish("newest")

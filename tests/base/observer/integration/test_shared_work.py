@@ -82,7 +82,6 @@ def test_an_observer_keeps_its_share_when_a_later_one_restarts() -> None:
         restarted.leave()
 
 
-@pytest.mark.slow
 def test_an_observer_releases_the_memory_of_a_job_that_has_moved(own: OwnRedis) -> None:
     def op_id_sets():
         return weakref.WeakSet(each for each in gc.get_objects() if type(each) is RecentOpIds)

@@ -110,8 +110,7 @@ def explain(cursor, statement):
     return plan
 
 
-@pytest.mark.sample(8)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("plans", ["force_custom_plan", "force_generic_plan"])
 @pytest.mark.parametrize("deleted_batches", [0, 1, 4])
 @pytest.mark.parametrize("table", WORK)

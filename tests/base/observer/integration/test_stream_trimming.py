@@ -83,7 +83,7 @@ def switch_project(cursors=()):
     return old
 
 
-@pytest.mark.parametrize("is_cluster", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_cluster", [False, True])
 def test_only_copied_events_are_trimmed(own, no_waiting, request, is_cluster):
     alias = request.getfixturevalue("clustered") if is_cluster else "redis"
     count(alias=alias)
@@ -100,7 +100,6 @@ def test_only_copied_events_are_trimmed(own, no_waiting, request, is_cluster):
     assert (gaps(), LossReport.objects.count()) == (0, 0)
 
 
-@pytest.mark.slow
 def test_every_kind_of_stream_is_trimmed_and_the_records_can_be_rebuilt(own, no_waiting):
     count()
     for number in range(EVENTS):
@@ -119,7 +118,7 @@ def test_every_kind_of_stream_is_trimmed_and_the_records_can_be_rebuilt(own, no_
     assert (gaps(), LossReport.objects.count()) == (0, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("hides_limit", [False, True])
 def test_full_redis_recovers_but_keeps_what_a_counter_retry_needs(own, hides_limit):
     cell, lost = counter("c")._counter, CounterChange(CounterOperation.ADD, "lost", 1)
@@ -166,7 +165,7 @@ def test_events_wait_for_the_observer_of_another_project(own, no_waiting):
     assert (gaps(), LossReport.objects.count()) == (0, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("has_read_before", [False, True])
 def test_project_that_was_not_waited_for_sees_a_gap_but_no_loss(
     own, no_waiting, monkeypatch, has_read_before

@@ -67,7 +67,7 @@ def lock_results(batches: list[list[StoreEvent]]) -> object:
     return records, grants, sorted(other_rows), findings, state, counts
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @settings(deadline=None)
 @given(histories(), st.data())
 def test_any_split_of_lock_events_gives_the_same_rows_and_findings(
@@ -90,7 +90,7 @@ def counter_results(batches: list[list[StoreEvent]]) -> object:
     return records, findings, state, counts
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 @settings(deadline=None)
 @given(st.integers(1, 100), st.integers(0, 10), st.data())
 def test_any_split_of_counter_events_gives_the_same_record_and_findings(

@@ -78,7 +78,6 @@ def assert_denied(calls, code):
         assert caught.value.applied is False, name
 
 
-@pytest.mark.slow
 def test_unreadable_node_is_not_taken_for_an_absent_one(server, root, store, locks):
     for write in writes(store).values():
         write()
@@ -174,7 +173,6 @@ def test_doctor_names_the_node_that_lacks_a_permission(server, root, store, lack
     assert f"NoAuth for {path}" in probe.detail
 
 
-@pytest.mark.slow
 def test_register_call_ends_at_its_deadline_when_its_floor_keeps_changing(store, monkeypatch):
     registers = ZooKeeperRegisters(store)
     registers.decide(REGISTER, "commit")

@@ -49,7 +49,6 @@ def test_holder_learns_of_a_silent_server_before_the_granted_session_ends(server
                 pass_time(0.25)
 
 
-@pytest.mark.slow
 def test_deadline_of_the_enclosing_call_applies(server):
     counter("stock").add(1)
     with pytest.raises(StoreUnavailable):
@@ -57,7 +56,6 @@ def test_deadline_of_the_enclosing_call_applies(server):
     assert counter("stock").get() == 1
 
 
-@pytest.mark.slow
 def test_member_lease_and_doctor_use_the_latest_granted_session_timeout(server):
     members = member_store("zookeeper")
 

@@ -24,9 +24,6 @@ from coordination.locks.stores.zookeeper.paths import LockPaths
 from tests.support.connections.own_zookeeper import OwnZooKeeper
 from tests.support.locks.zookeeper_store import close_for_good
 
-pytestmark = pytest.mark.slow
-
-
 VERSIONS = (2**31 - 2, -3)
 OLD_LOCK = LockPaths("/old").name(Resource(ResourceKind.LOCK, "busy"))
 DEADLINE_MS = 20_000
@@ -111,10 +108,12 @@ def store(server, request):
     close_for_good(store)
 
 
+@pytest.mark.cases(ci=1)
 def test_counter_keeps_counting(store):
     assert [add(store, call) for call in range(1, 6)] == [2, 3, 4, 5, 6]
 
 
+@pytest.mark.cases(ci=1)
 def test_acceptor_keeps_its_promises(store):
     acceptor = ZooKeeperAcceptor(store)
     for number in range(2, 7):
@@ -122,6 +121,7 @@ def test_acceptor_keeps_its_promises(store):
         assert not isinstance(prepare(ZooKeeperAcceptor(store), number - 1), PromiseReply)
 
 
+@pytest.mark.cases(ci=1)
 def test_only_one_write_succeeds_at_each_version(store):
     for _ in range(5):
         ((_, stat),) = store.execute(GetData(store.root))

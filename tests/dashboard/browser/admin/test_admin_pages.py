@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime
 
+import pytest
 from django.contrib.admin.utils import quote
 from django.urls import reverse
 from playwright.sync_api import expect
@@ -11,7 +12,7 @@ from tests.support.dashboard.browser.pages import MARKS
 from tests.support.dashboard.queues import record
 from tests.support.dashboard.users import make_user
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 def test_an_action_from_the_list_to_the_history(web, open_tab):

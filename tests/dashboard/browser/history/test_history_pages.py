@@ -18,7 +18,7 @@ from tests.support.dashboard.transactions import Story, observe
 from tests.support.dashboard.users import viewer
 from tests.support.waiting import until
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 LONG_NAME = "n" * 200
 HAS_LEGEND_COLOUR = """chart => {
     const pixels = (canvas) => new Uint32Array(
@@ -156,6 +156,7 @@ def test_the_charts_follow_the_range_the_pointer_and_the_theme(web, open_tab):
         take(page, "history")
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("history")
 def test_the_history_page_updates_live(web, open_tab):
     with open_tab(web, viewer()) as page:
@@ -168,6 +169,7 @@ def test_the_history_page_updates_live(web, open_tab):
         expect(page.locator(".hist-canvas")).to_have_accessible_name("Changes: between 7 and 9.")
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("incident")
 def test_an_open_incident_ends_and_its_charts_grow_without_a_reload(web, open_tab):
     record_incident("backlog", subject=f"redis {LONG_NAME}", status="degraded")

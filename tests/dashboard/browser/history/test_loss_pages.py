@@ -12,7 +12,7 @@ from tests.support.dashboard.browser.looks import take
 from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.users import make_user
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 @pytest.mark.parametrize("language", ["en", pytest.param("zh-hans", marks=pytest.mark.soak)])

@@ -20,7 +20,7 @@ from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.history import record_history, record_incident, record_intervention
 from tests.support.dashboard.users import make_user
 
-pytestmark = [*MARKS, pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [*MARKS, pytest.mark.timeout(400), pytest.mark.cases(ci=0)]
 
 PAGES = {
     "overview",

@@ -3,6 +3,7 @@
 import json
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.support.dashboard.browser import looks
@@ -11,7 +12,7 @@ from tests.support.dashboard.interventions import interventions
 from tests.support.dashboard.locks import Teller, again, held, queued, record, save
 from tests.support.dashboard.users import viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 LONG = "W" * 200
 

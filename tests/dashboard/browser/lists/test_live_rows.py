@@ -16,7 +16,7 @@ from tests.support.dashboard.task_results import store_tasks
 from tests.support.dashboard.users import viewer
 from tests.support.waiting import until
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 MARKUP = "<b>&amp;[[row.id]]"
 # A reload runs the script too, so the server's rows are read from a document without scripts.
@@ -92,6 +92,7 @@ def cells_by_header(table: dict) -> dict[tuple[str, str], str]:
     }
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.parametrize("name", [*GRAMMARS, "caches"])
 @pytest.mark.live_page("locks", "counters", "queues")
 def test_a_live_row_matches_its_header_and_a_reload(web, open_tab, name):

@@ -16,7 +16,7 @@ from tests.support.dashboard.queues import with_dead_letters
 from tests.support.dashboard.transactions import observe
 from tests.support.dashboard.users import make_user
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 def in_thread(function, *args, **kwargs):

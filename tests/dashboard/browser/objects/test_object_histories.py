@@ -12,7 +12,7 @@ from tests.support.dashboard import counters, locks
 from tests.support.dashboard.browser.looks import take
 from tests.support.dashboard.browser.pages import MARKS, live
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 CUT_OFF = """(table) => [table.parentElement, ...table.querySelectorAll("td")]
     .filter((each) => each.scrollWidth > each.clientWidth).map((each) => each.textContent)"""

@@ -5,6 +5,7 @@ import secrets
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
+import pytest
 from playwright.sync_api import expect
 
 from coordination import lock
@@ -17,7 +18,7 @@ from tests.support.dashboard.locks import Teller, grant, held, now, queued, reco
 from tests.support.dashboard.transactions import Story, observe
 from tests.support.dashboard.users import make_user, viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 LONG = "x" * 199
 REASON = "the import hangs, ticket 3390"

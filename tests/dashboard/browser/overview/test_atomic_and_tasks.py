@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.support.dashboard.browser.looks import SIZES, picture, take
@@ -9,7 +10,7 @@ from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.shop_project import running_shop
 from tests.support.dashboard.users import viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 OVERVIEW = "/ops/concord/"
 START_MS = 120_000

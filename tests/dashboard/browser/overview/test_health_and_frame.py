@@ -24,7 +24,7 @@ from tests.support.dashboard.workers import tell
 from tests.support.health import all_processes_running
 from tests.support.transactions.ending_counts import a_count, store
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 LONG_NAME = "x" * 196
 # The feedback disappears after two seconds, so polling can miss it on a busy machine.
@@ -159,6 +159,7 @@ def test_the_headline_is_not_ok_without_the_server(web, open_tab):
         expect_health(page, "ok")
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("verdict")
 def test_the_summary_and_the_evidence_of_a_verdict_change_together(web, open_tab):
     verdict(state="HOLDS", checked=7_432, period_s=3600)

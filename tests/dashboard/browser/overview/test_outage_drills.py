@@ -13,7 +13,7 @@ from tests.support.dashboard.users import viewer
 from tests.support.deadlines import within
 from tests.support.waiting import until
 
-pytestmark = [*MARKS, pytest.mark.alone]
+pytestmark = [*MARKS, pytest.mark.alone, pytest.mark.cases(ci=0)]
 
 DETECTED_WITHIN_S = 15
 RECOVERY_MS = 120_000

@@ -2,6 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from django.db import connections
 from playwright.sync_api import expect
 
@@ -11,7 +12,7 @@ from tests.support.dashboard.secret_scene import SECRET, send_secret
 from tests.support.dashboard.transactions import Story, observe
 from tests.support.dashboard.users import make_user, viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 REASON = "the login fails, ticket 4410"
 

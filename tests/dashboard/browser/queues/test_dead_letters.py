@@ -5,6 +5,7 @@ import secrets
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
 from django.db import connections
 from playwright.sync_api import expect
 
@@ -16,7 +17,7 @@ from tests.support.dashboard.freshness import stop_observer
 from tests.support.dashboard.queues import again, flow, queue_operator, record, with_dead_letters
 from tests.support.dashboard.transactions import observe
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 REASON = "the addresses do not exist, ticket 4410"
 

@@ -15,7 +15,7 @@ from tests.support.dashboard.browser import looks
 from tests.support.dashboard.browser.pages import MARKS
 from tests.support.dashboard.task_results import task_operator
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 LONG_NAME = "shop.billing.subscriptions.tasks.send_monthly_invoice_reminder"
 
@@ -41,6 +41,7 @@ def store_every_state():
     store_messages("retried", ago_s=30, task_id="order-7", error="OSError", worker="w1@host:41")
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("celery-tasks")
 @pytest.mark.live_page("celery-task")
 def test_a_lost_task_appears_and_is_sent_again(web, open_tab):

@@ -1,5 +1,6 @@
 """An operator sees which Celery queue has no worker, and how long tasks wait."""
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.support.celery_rows import store_messages
@@ -7,7 +8,7 @@ from tests.support.dashboard.browser import looks
 from tests.support.dashboard.browser.pages import MARKS
 from tests.support.dashboard.users import viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 def test_a_queue_that_never_had_a_worker_shows_its_longest_wait(web, open_tab):

@@ -55,6 +55,7 @@ def ids(backend, name, worker, step):
         return thread.submit(start).result()
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("task-group")
 def test_bar_fills_until_the_final_step_is_enqueued(web, open_tab, ids, step):
     expired_id, part_id = ids

@@ -2,6 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from django.db import connections
 from playwright.sync_api import expect
 
@@ -14,7 +15,7 @@ from tests.support.dashboard.browser import looks
 from tests.support.dashboard.browser.pages import MARKS
 from tests.support.dashboard.task_results import task_operator
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 def record_loss():

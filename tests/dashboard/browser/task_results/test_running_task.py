@@ -46,6 +46,7 @@ def task_id(backend, name, worker, step):
     return result.id
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("task-results", "task-result")
 def test_bar_moves_until_the_operator_stops_the_task(web, open_tab, task_id, step):
     for state in "successful", "failed":

@@ -16,7 +16,7 @@ from tests.support.dashboard.task_results import cancelled, scheduled, task_oper
 from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import run_all_tasks
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -115,6 +115,7 @@ def test_admin_cancels_more_than_one_page_of_tasks(web, open_tab, backend, name)
         looks.check_width(page, "tasks-admin-task")
 
 
+@pytest.mark.cases(ci="all")
 @pytest.mark.live_page("schedule")
 def test_run_pause_and_resume_a_periodic_task(web, open_tab):
     with open_tab(web, task_operator()) as page:

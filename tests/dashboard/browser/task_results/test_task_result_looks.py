@@ -13,7 +13,7 @@ from tests.support.dashboard.browser.pages import MARKS
 from tests.support.dashboard.task_results import every_status
 from tests.support.dashboard.users import viewer
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.cases(ci=0)]
 
 
 @pytest.fixture(scope="module", autouse=True)

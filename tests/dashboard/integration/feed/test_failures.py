@@ -23,10 +23,7 @@ from tests.support.waiting import DEADLINE_S, until
 
 settled = users.settled
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"]),
-]
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
 
 
 @pytest.fixture
@@ -49,7 +46,6 @@ def wait_for_cause(client, cause):
     until(lambda: client.next("hb")["cause"] == cause)
 
 
-@pytest.mark.core
 def test_a_blocked_list_fails_alone_and_recovers(open_socket):
     record("a", 1)
     with locked("concord_counter_record"):
@@ -97,6 +93,7 @@ def test_a_list_is_stale_while_its_events_do_not_arrive(open_socket):
     wait_for_cause(client, "")
 
 
+@pytest.mark.cases(ci=0)
 def test_sigterm_stops_the_server_while_sockets_wait_for_locked_tables(web, open_socket):
     with locked("concord_counter_record"):
         open_socket().say(t="sub", topic="counters")
@@ -127,6 +124,7 @@ def test_the_server_stops_while_the_database_is_frozen(web, open_socket, servers
         assert browser.getresponse().status == 503
 
 
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     ("address", "table"),
     [

@@ -16,9 +16,9 @@ from tests.support.properties import json_values, seeded, texts
 web, settled = users.web, users.settled
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"]),
     pytest.mark.usefixtures("settled"),
+    pytest.mark.cases(ci=0),
 ]
 
 LISTS = st.sampled_from(["transactions", "locks", "counters", "queues"])

@@ -49,7 +49,7 @@ def poll(client, *topics):
     return client.get("/feed.json", {"topic": topics}).json()["frames"]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_an_idle_poll_of_any_topic_only_checks_access_and_changes():
     observe(story := Story().committed())
     locks.save(locks.record("a"))
@@ -65,7 +65,7 @@ def test_an_idle_poll_of_any_topic_only_checks_access_and_changes():
         assert len(queries) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_each_change_reaches_the_next_poll():
     client, mails = signed_in(viewer()), queues.record("mails")
     verdict(state="HOLDS")
@@ -103,7 +103,7 @@ def test_a_locked_table_does_not_hide_a_stopped_observer(monkeypatch):
     assert (state.freshness.is_stale, state.fingerprints) == (True, {})
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_polling_viewer_loses_access_with_the_next_poll():
     client = signed_in(user := viewer())
     for _ in range(3):
@@ -119,7 +119,7 @@ class SuspendingBackend(ModelBackend):
         return user.last_name != "suspended"
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_each_poll_asks_a_backend_that_has_its_own_rules(settings):
     settings.AUTHENTICATION_BACKENDS = [f"{__name__}.SuspendingBackend"]
     client = signed_in(user := viewer())
@@ -129,7 +129,7 @@ def test_each_poll_asks_a_backend_that_has_its_own_rules(settings):
     assert client.get("/feed.json").status_code == 401
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_overview_is_sent_only_if_it_changed(clock):
     stats = OverviewStats()
 
@@ -143,7 +143,7 @@ def test_the_overview_is_sent_only_if_it_changed(clock):
     assert not is_unchanged()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_threads_share_a_connection_which_closes_after_the_last_read(monkeypatch):
     def session():
         connection.ensure_connection()

@@ -20,9 +20,9 @@ from tests.support.dashboard.websocket import TopicState, tab
 web, settled = users.web, users.settled
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"]),
     pytest.mark.usefixtures("settled"),
+    pytest.mark.cases(ci=0),
 ]
 
 

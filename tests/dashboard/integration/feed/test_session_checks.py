@@ -48,7 +48,7 @@ REVOCATIONS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("how", REVOCATIONS)
 def test_one_query_checks_all_users_and_notices_a_revocation(django_assert_num_queries, how):
     members, checker = group_members(3), SessionChecker()

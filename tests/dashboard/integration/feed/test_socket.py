@@ -37,7 +37,7 @@ def _quiet_log(web: Web) -> Iterator[None]:
     assert "Traceback" not in said, said
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     "origin",
     ["http://127.0.0.1", "https://127.0.0.1:{port}", "http://localhost.evil:{port}", "null"],
@@ -61,7 +61,7 @@ def test_an_anonymous_socket_is_closed_with_4401(web: Web) -> None:
         assert stranger.closed() == 4401
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_user_without_the_permission_is_closed_with_4403(web: Web) -> None:
     with tab(web, session_of(make_user("nobody"))) as nobody:
         assert nobody.closed() == 4403
@@ -91,7 +91,7 @@ def lose_permission(user: User) -> None:
     user.user_permissions.clear()
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=0)
 @pytest.mark.alone
 @pytest.mark.parametrize(
     ("lose", "code"),
@@ -112,8 +112,7 @@ def test_a_revoked_session_closes_its_sockets_within_a_second(
             assert mine.closed() == code
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     ("frame", "codes"),
     [
@@ -151,7 +150,7 @@ def test_too_many_frames_close_with_4429(web: Web) -> None:
         assert mine.closed() == 4429
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_user_has_ten_sockets_and_the_next_is_closed(web: Web) -> None:
     from contextlib import ExitStack
 
@@ -164,7 +163,7 @@ def test_a_user_has_ten_sockets_and_the_next_is_closed(web: Web) -> None:
         assert one_more.closed() == 4429
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("text", ["state:votng", 'name:"x', "age:old", "\x00", "\ud800x"])
 def test_an_invalid_filter_gives_an_error_frame_and_keeps_the_socket(
     web: Web,
@@ -189,7 +188,7 @@ def test_the_hello_frame_lists_the_users_permissions(web: Web) -> None:
     assert hello["server_time"] == pytest.approx(time.time() * 1000, abs=60_000)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_an_open_socket_is_announced_to_the_observer(web):
     with tab(web, session_of(viewer())):
         until(Cursor.objects.filter(name="viewer").exists)

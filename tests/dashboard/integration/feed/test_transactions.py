@@ -23,9 +23,9 @@ from tests.support.dashboard.workers import forget_workers, tell
 web, settled = users.web, users.settled
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"]),
     pytest.mark.usefixtures("settled"),
+    pytest.mark.cases(ci=0),
 ]
 
 

@@ -63,7 +63,7 @@ def test_an_invalid_topic_has_no_data():
     assert charts("9999999000000-9999999999999 locks")["series"]["locks"]["grants"][0] is None
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_viewers_share_one_query(django_assert_num_queries, monkeypatch):
     monkeypatch.setattr("dashboard.history.charts.LONG_RANGE_REUSE_S", 3_600)
     record_history("counters", ago_s=3_600, changes=20)
@@ -76,7 +76,7 @@ def test_viewers_share_one_query(django_assert_num_queries, monkeypatch):
     CHARTS.clear()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_list_filters_sorts_and_exports():
     old = record_incident(ago_s=90_000, seconds=30).id
     recent = record_incident("backlog", subject="redis emails", status="degraded").id
@@ -103,7 +103,7 @@ def test_the_list_filters_sorts_and_exports():
     assert client.get(f"/incidents/{ongoing}/").status_code == HTTPStatus.OK
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_every_order_of_the_list_can_be_paged():
     for n in range(55):
         record_incident(subject=str(n), ago_s=1_000 + n, seconds=None if n < 52 else n)
@@ -114,7 +114,7 @@ def test_every_order_of_the_list_can_be_paged():
         assert len({item.row.id for page in (first, second) for item in page["rows"]}) == 55, sort
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_an_incident_lists_what_happened_at_its_time_and_links_to_the_same_transactions():
     incident = record_incident(ago_s=3_600, seconds=120)
     committed, aborted = Story(ago_s=3_590).committed(), Story(ago_s=3_550).refused()
@@ -132,7 +132,7 @@ def test_an_incident_lists_what_happened_at_its_time_and_links_to_the_same_trans
     assert [each.reason for each in page.context["interventions"]] == ["During the incident"]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_pages_need_the_view_permission_and_an_existing_incident():
     outsider = signed_in(make_user("nadia"))
     for url in ("/history/", "/incidents/", f"/incidents/{record_incident().id}/"):

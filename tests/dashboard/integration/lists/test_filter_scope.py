@@ -47,8 +47,6 @@ def counts(client, page, query):
     return {key: count for key, count in shown.items() if count}
 
 
-@pytest.mark.core
-@pytest.mark.slow
 def test_short_text_matches_no_part_of_a_celery_tasks_id(client):
     by_argument = message(4, task_id="aaaa")
     by_id = message("x", task_id="4bcdef-abcdef")
@@ -69,7 +67,7 @@ def test_short_text_matches_no_part_of_a_celery_tasks_id(client):
     assert [row.pk for row in in_admin] == [by_argument]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_short_text_matches_no_part_of_a_django_tasks_id(client, database, name):
     store_tasks("scheduled", 1, id="4bcdef-abcdef")
     (wanted,) = scheduled(name, [4, 5])
@@ -83,7 +81,7 @@ def test_short_text_matches_no_part_of_a_django_tasks_id(client, database, name)
     assert confirmation.context["selection"].ids == [wanted]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_key_for_arguments_finds_no_masked_value(client, database, name):
     secret = {"password": "hunter2"}
     stored = {"celery-tasks": {message(kwargs=secret)}, "task-results": {*scheduled(name, secret)}}
@@ -95,8 +93,6 @@ def test_the_key_for_arguments_finds_no_masked_value(client, database, name):
         assert counts(client, page, "args:hunt") == {}
 
 
-@pytest.mark.core
-@pytest.mark.slow
 def test_a_word_with_an_unknown_key_is_text(client):
     locks.save(wanted := locks.record("stock:60"), locks.record("stock:70"))
     message(state="failed")
@@ -115,8 +111,6 @@ def test_an_empty_result_does_not_say_that_nothing_is_stored(client, query):
     assert "No locks yet" not in client.get("/locks/", {"q": query}).text
 
 
-@pytest.mark.core
-@pytest.mark.slow
 def test_counts_of_recorded_objects_follow_the_filter(client):
     holder = {"holders": [locks.held("ann", 1, left_s=600)]}
     locks.save(locks.record("a1", **holder), locks.record("a2"), locks.record("b", **holder))
@@ -134,7 +128,7 @@ def test_counts_of_recorded_objects_follow_the_filter(client):
     assert counts(client, "transactions", "-name:b") == {"": 2, "committed": 1, "in_doubt": 1}
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_counts_of_django_tasks_follow_the_filter(client, either):
     for state, task in [("failed", "shop.a"), ("scheduled", "shop.a"), ("failed", "shop.b")]:
         store_tasks(state, 2, task=task, using=either.database)
@@ -143,7 +137,7 @@ def test_counts_of_django_tasks_follow_the_filter(client, either):
         assert counts(client, "task-results", query) == {"": 4, "failed": 2, "scheduled": 2}, query
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_counts_of_celery_tasks_reach_as_far_as_their_tabs(client, monkeypatch):
     monkeypatch.setattr(windows, "WINDOW_ROWS", 2)
     message(state="retried", queue="bulk", ago_s=60)
@@ -153,7 +147,7 @@ def test_counts_of_celery_tasks_reach_as_far_as_their_tabs(client, monkeypatch):
     assert counts(client, "celery-tasks", "queue:bulk") == {"": 2, "retried": 1, "waiting": 1}
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_counts_that_are_unknown_are_left_out(client, monkeypatch):
     def time_out(*_args):
         raise QueryTimeoutError
@@ -170,7 +164,7 @@ def test_counts_that_are_unknown_are_left_out(client, monkeypatch):
         assert set(read_snapshot(page, "order-9", now_ms())["agg"]["counts"].values()) == {None}
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_confirmation_states_the_filter_or_that_there_is_none(client):
     key = message("order-7", state="held")
     form = {"action": "discard", "_selected_action": key}

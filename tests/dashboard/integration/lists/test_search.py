@@ -56,7 +56,7 @@ def test_every_kind_of_object_is_found(worker):
         assert client.get("/find", {"q": text}).get("Location") == url, text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_search_without_a_match_says_so():
     client = signed_in(viewer())
     for text in ("nothing-like-it", "q\0q", "%_\\", '"', "9" * 600, "<img src=x>"):

@@ -40,7 +40,7 @@ def ids(response):
     return [item.row.id for item in response.context["rows"]]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_paging_under_a_sort_with_ties_and_nulls_shows_every_row_once():
     values = {f"n{i:03}": (None, 5, 40, None)[i % 4] for i in range(2 * PAGE_ROWS + 21)}
     locks.save(*(locks.record(name, hold_ms_p95=value) for name, value in values.items()))
@@ -65,7 +65,7 @@ def test_a_match_is_found_behind_many_rows_that_only_the_memory_test_rejects(mon
     assert ([each.row.name for each in rows], more) == (["n29"], False)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_sort_is_in_the_url_and_survives_paging_and_filtering():
     interventions(PAGE_ROWS + 10)
     client = signed_in(viewer())
@@ -82,7 +82,7 @@ def test_the_sort_is_in_the_url_and_survives_paging_and_filtering():
         assert ids(client.get(URL, {"older": cursor}, follow=True))[0] == PAGE_ROWS + 10, cursor
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_filters_use_the_viewers_zone_and_tell_names_from_typos():
     interventions(9)
     interventions(1, first=10, name="stats:daily", action="force_release_lock")
@@ -106,7 +106,7 @@ def test_filters_use_the_viewers_zone_and_tell_names_from_typos():
     assert client.get(URL, {"suggest": "operator", "text": "R"}).json() == {"values": ["vera"]}
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_an_export_has_every_matching_row_or_says_that_it_was_cut(monkeypatch):
     monkeypatch.setattr(views, "_EXPORT_BATCH", 7)
     interventions(60, actor="otto", reason='=清理, "old"')
@@ -128,7 +128,7 @@ def test_an_export_has_every_matching_row_or_says_that_it_was_cut(monkeypatch):
         assert client.get(URL, invalid).status_code == HTTPStatus.BAD_REQUEST
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_selection_is_exported_exactly_and_only_to_viewers():
     interventions(9)
     client, posted = signed_in(viewer()), {"format": "json", "id": ["7", "2", "7", "99"]}
@@ -143,7 +143,7 @@ def test_the_selection_is_exported_exactly_and_only_to_viewers():
             assert other.get(url).status_code == status
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_every_sort_of_every_live_list_pages_through_all_rows(monkeypatch):
     monkeypatch.setattr(pagination, "PAGE_ROWS", 4)
     observe(*many(5), in_doubt(), applying(), Story(ago_s=2))

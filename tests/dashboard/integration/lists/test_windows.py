@@ -40,6 +40,7 @@ def names(page):
     return " ".join(item.row.name for item in page.context["rows"])
 
 
+@pytest.mark.cases(ci=1)
 @LISTS
 @pytest.mark.parametrize("query", ["q=n&sort=name", "sort=name", "q=name:n*", "q=-name:x"])
 def test_search_or_sort_states_its_window_and_links_to_more(client, path, query):
@@ -54,6 +55,7 @@ def test_search_or_sort_states_its_window_and_links_to_more(client, path, query)
     assert "n2" in names(older)
 
 
+@pytest.mark.cases(ci=1)
 @LISTS
 def test_default_list_tabs_names_and_exports_reach_every_row(client, path):
     expected = {"": "n5 n0 n1 n2 n3 n4", "state:unknown n": "n4", "name:n3": "n3"}

@@ -14,7 +14,10 @@ from tests.support.dashboard.page_content import compact
 from tests.support.dashboard.transactions import Story, observe
 from tests.support.dashboard.users import operator, signed_in, viewer
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"]),
+    pytest.mark.cases(ci=0),
+]
 
 REASON = "the worker is gone, ticket 3390"
 
@@ -23,7 +26,6 @@ def badge(response):
     return re.sub("<.*?>", "", re.search('id="pill">(.*?)</h1>', compact(response.text))[1])
 
 
-@pytest.mark.slow
 def test_a_resolved_transaction_is_not_shown_as_undecided():
     tx = distributed_transaction("held", deadline=120, wait=False)
     tx.enlist("bank.a.deposit", account=1, cents=5)
@@ -41,7 +43,6 @@ def test_a_resolved_transaction_is_not_shown_as_undecided():
     assert badge(client.get(f"/transactions/{tx.gid}/")) in {"Aborted", "Rolling back"}
 
 
-@pytest.mark.slow
 def test_a_force_released_lock_is_not_shown_as_held():
     name = f"page:{secrets.token_hex(4)}"
     token = lock(name, ttl=120, renew=False, using="redis").acquire(wait=0).token
@@ -60,7 +61,6 @@ def test_a_force_released_lock_is_not_shown_as_held():
     assert badge(client.get(lock_url("redis", "lock", name))) == "Held"
 
 
-@pytest.mark.slow
 def test_an_adjusted_counter_shows_its_new_value():
     counters.count("a", 5)
     client, form = signed_in(counters.counter_operator()), {"amount": "-2", "reason": REASON}
@@ -74,7 +74,6 @@ def test_an_adjusted_counter_shows_its_new_value():
     assert page.context["row"].value == 7
 
 
-@pytest.mark.slow
 def test_no_state_is_derived_from_the_time_after_the_observer_stopped():
     story = Story(ago_s=600).voted(1)
     observe(story)

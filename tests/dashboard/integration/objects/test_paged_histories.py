@@ -16,7 +16,7 @@ from tests.support.dashboard.users import signed_in, viewer
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import run_sql
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.cases(ci=0)]
 
 
 @pytest.fixture

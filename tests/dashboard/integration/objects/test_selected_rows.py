@@ -19,7 +19,10 @@ from tests.support.dashboard.page_content import ERROR_BANNER
 from tests.support.dashboard.transactions import Story, applying, in_doubt, many, observe
 from tests.support.dashboard.users import operator, signed_in, viewer
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"]),
+    pytest.mark.cases(ci=0),
+]
 
 REASON = "the import hangs, ticket 3390"
 
@@ -60,7 +63,6 @@ def undecided():
     return tx.gid
 
 
-@pytest.mark.slow
 def test_only_the_selected_transactions_are_retried():
     chosen, other, finished = undecided(), undecided(), Story().committed()
     observe(finished)
@@ -76,7 +78,6 @@ def test_only_the_selected_transactions_are_retried():
     assert [(each.name, each.data["actor"]) for each in retries] == [(chosen, "otto")]
 
 
-@pytest.mark.slow
 def test_only_the_displayed_holders_of_the_selected_locks_are_asked(acquired):
     (seen, token), (changed, newer), (unseen, _), (other, other_token) = (
         acquired() for _ in "abcd"
@@ -91,7 +92,6 @@ def test_only_the_displayed_holders_of_the_selected_locks_are_asked(acquired):
     assert [name for name in (seen, changed, unseen, other) if was_asked(name)] == [seen]
 
 
-@pytest.mark.slow
 def test_a_bulk_release_request_needs_permission_a_reason_and_the_holders(acquired, monkeypatch):
     name, token = acquired()
     form, user = release_form({name: token}), lock_operator()
@@ -108,7 +108,6 @@ def test_a_bulk_release_request_needs_permission_a_reason_and_the_holders(acquir
     assert not was_asked(name)
 
 
-@pytest.mark.slow
 def test_locks_in_use_come_before_free_ones():
     save(
         record("a-free"),
@@ -120,7 +119,6 @@ def test_locks_in_use_come_before_free_ones():
     assert "last token" not in response.text
 
 
-@pytest.mark.slow
 def test_every_sort_pages_through_all_rows_and_exports_them(monkeypatch):
     monkeypatch.setattr(pagination, "PAGE_ROWS", 2)
     observe(*many(2), in_doubt(), applying())

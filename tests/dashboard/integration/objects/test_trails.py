@@ -45,7 +45,7 @@ from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.follow_up_tasks import sweep
 from tests.support.observing.observer_steps import observe_once
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.cases(ci=0)]
 REASON = "the campaign was <stopped>"
 
 

@@ -14,8 +14,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 PAGES = ("/", "/login/", "/incidents/1/", "/feed.json", "/admin/coordination/transaction/")
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     ("kind", "is_atomic"), [("stopped", False), ("stopped", True), ("frozen", False)]
 )
@@ -34,7 +33,7 @@ def test_pages_name_the_outage_but_no_address(kind, is_atomic, monkeypatch, capl
     assert admin.get(PAGES[-1]).status_code == 200
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_login_names_a_database_that_rejects_writes():
     make_user("otto", is_superuser=True)
     with database_outage("read-only"):
@@ -51,7 +50,7 @@ def test_connection_from_before_a_restart_is_replaced():
     assert Client().get("/login/").status_code == 200
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_signed_in_user_needs_no_ping(monkeypatch):
     client = signed_in(make_user("root", is_superuser=True))
     monkeypatch.setattr(connection, "is_usable", lambda: pytest.fail("the database was pinged"))

@@ -31,7 +31,7 @@ def figures_of(page):
     return {str(figure.label): figure.value for figure in group.figures}
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_page_and_a_poll_report_the_same_problem():
     client = signed_in(viewer())
     with all_processes_running():
@@ -45,7 +45,7 @@ def test_the_page_and_a_poll_report_the_same_problem():
     assert f"<code>{problem['command']}</code>" in page
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_no_transaction_becomes_in_doubt_after_the_observer_has_stopped():
     observe(in_doubt(ago_s=3600), in_doubt(ago_s=30))
     stop_observer(ago_s=600)
@@ -81,7 +81,7 @@ def test_dead_letters_are_counted_once_and_not_as_ready():
     assert (figures["Ready"], figures["Dead letters"]) == (4, 2)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_queue_badge_counts_the_queues_that_the_overview_lists():
     for number in range(9):
         queues.record(f"mails-{number}", dead=1)
@@ -90,7 +90,7 @@ def test_the_queue_badge_counts_the_queues_that_the_overview_lists():
     assert navigation_count(page, "queues") == page.count('data-cause="dead_letters"') == 9
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_hanging_panel_shows_as_unknown_and_is_not_called_again():
     release, calls = threading.Event(), []
 
@@ -111,7 +111,7 @@ def test_a_hanging_panel_shows_as_unknown_and_is_not_called_again():
     assert len(calls) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_failing_panel_keeps_its_values_but_is_not_green():
     results = [[{"label": "Total", "value": "202", "state": "ok"}]]
     panels.register("once", "Works once", results.pop)
@@ -127,7 +127,7 @@ def test_a_failing_panel_keeps_its_values_but_is_not_green():
     assert "last-read" in page.text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_figures_that_time_out_keep_their_last_values():
     queues.record("mails", ready=4)
     client = signed_in(viewer())

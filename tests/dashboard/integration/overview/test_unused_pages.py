@@ -70,7 +70,7 @@ def test_a_page_stays_if_it_has_records_or_may_have(bare):
     assert unused_pages({}) == WITHOUT_RECORDS
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_unused_pages_have_no_link_but_open(bare):
     client = signed_in(viewer())
@@ -85,6 +85,7 @@ def test_unused_pages_have_no_link_but_open(bare):
         assert re.search(r'data-page="[\w-]+" aria-current', client.get(url).text)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 @pytest.mark.parametrize(
     ("change", "has_tile"),

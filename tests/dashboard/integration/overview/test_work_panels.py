@@ -45,7 +45,7 @@ def test_failing_names_come_first_and_then_the_longest_run_of_each_name(database
     assert panel["rows"][2]["link"]["suffix"] == f"{oldest}/"
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_unreadable_tasks_are_unknown_and_not_zero(database):
     with transaction.atomic(database.database), connections[database.database].cursor() as cursor:
         cursor.execute("LOCK concord_task")
@@ -53,7 +53,7 @@ def test_unreadable_tasks_are_unknown_and_not_zero(database):
     assert (panel["key"], panel["figures"]) == ("tasks", ())
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_unreadable_tasks_keep_their_last_figures(database):
     store_tasks("failed", 3)
     started_ms = now_ms()
@@ -91,7 +91,7 @@ def test_commits_show_the_latest_error_even_if_others_were_more_frequent():
     assert (row.name, row.error, row.failed_ms) == ("checkout", "read-only", 2_000)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_badge_of_tasks_counts_failed_tasks(database):
     for queue, dead in {"tasks.default": 30, "tasks.mail": 7, "orders": 5}.items():
         queues.record(queue, store=database.store, dead=dead)

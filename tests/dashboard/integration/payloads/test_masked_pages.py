@@ -64,7 +64,7 @@ def task_pages(database, name):
     return [*pages, message_url(database.store, waiting.id)]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_no_page_or_export_shows_the_secret_unless_redaction_is_off(root, settings, database, name):
     scene = send_secret()
     carriers = [
@@ -98,7 +98,7 @@ def test_no_page_or_export_shows_the_secret_unless_redaction_is_off(root, settin
     assert [address for address, text in pages.items() if SECRET not in text] == []
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_poll_reuses_no_result_from_before_redaction_was_turned_on(root, settings):
     address = f"/feed.json?topic=transaction:{send_secret().gid}"
     configure(settings, REDACT=None)
@@ -154,7 +154,7 @@ def test_explanation_of_a_stuck_transaction_is_masked(capsys):
     assert f"bad password={MASK}" in capsys.readouterr().out
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("query", ["{}", "-{}"])
 def test_filter_results_do_not_depend_on_a_masked_value(query):
     observe(Story().refused(f"bad password={SECRET}"))
@@ -169,7 +169,7 @@ def test_filter_results_do_not_depend_on_a_masked_value(query):
     assert found("password") == (not query.startswith("-"))
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_redrive_keeps_the_real_values(root):
     scene = send_secret()
     assert MASK in root.get(scene.pages["message"]).text
@@ -178,7 +178,7 @@ def test_redrive_keeps_the_real_values(root):
     assert [each.body for each in queue(scene.name, using="redis").peek(1)] == [PAYLOAD]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_encrypted_values_are_shown_decrypted_and_masked(root, settings, database, name):
     encrypt_with(settings, "a")
     scene = send_secret()

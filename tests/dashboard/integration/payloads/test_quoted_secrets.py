@@ -23,7 +23,7 @@ from tests.support.databases import WITH_LEDGERS
 from tests.support.django_tasks.task_queues import run_all_tasks
 from tests.support.queues.consumption import one
 
-pytestmark = [*WITH_LEDGERS, pytest.mark.core]
+pytestmark = WITH_LEDGERS
 
 SECRET = "plum" + secrets.token_hex(6)
 
@@ -124,6 +124,7 @@ def test_messages_error_does_not_quote_its_secret(client, name):
     assert all("refused [redacted]" in pages[start] for start in starts)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("votes", [False, True])
 def test_participants_error_does_not_quote_its_secret(client, votes):
     with suppress(TransactionAborted), distributed_transaction("pay") as tx:

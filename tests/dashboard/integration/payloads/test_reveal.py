@@ -9,7 +9,7 @@ from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.cases(ci=0)]
 
 REASON = "the login fails, ticket 4410"
 VIEW = [f"view_{model}" for model in ("transactionrecord", "transaction", "branch")]
@@ -35,7 +35,6 @@ def statuses(actor):
     return [entry.status for entry in entries]
 
 
-@pytest.mark.slow
 def test_reveal_is_audited_uncached_and_allowed_while_read_only(forms, settings):
     settings.COORDINATION = {**settings.COORDINATION, "READ_ONLY": True}
     client = signed_in(make_user("rita", "view_payload", *VIEW, is_staff=True))
@@ -47,7 +46,6 @@ def test_reveal_is_audited_uncached_and_allowed_while_read_only(forms, settings)
     assert statuses("rita") == ["started", "done"] * len(forms)
 
 
-@pytest.mark.slow
 def test_reveal_is_refused_without_permission_csrf_token_or_reason(forms):
     unauthorized = signed_in(make_user("vera", *VIEW, is_staff=True))
     user = make_user("rita", "view_payload", *VIEW, is_staff=True)
@@ -64,7 +62,6 @@ def test_reveal_is_refused_without_permission_csrf_token_or_reason(forms):
     assert statuses("rita").count("refused") == len(forms) - 1
 
 
-@pytest.mark.slow
 def test_reveal_of_a_malformed_or_unknown_name_is_a_clear_error():
     client = signed_in(make_user("rita", "view_payload", *VIEW))
     for kind, bad in ("lock", "x"), ("transaction", "A B"), ("task", "\0"), ("counter", "x"):

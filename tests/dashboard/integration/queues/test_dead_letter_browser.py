@@ -80,7 +80,7 @@ def finish():
         pass
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @on_every_store
 def test_dead_letters_are_paged_grouped_and_searched(client, q):
     (rare,) = fail(q, "Refused: password=hunter2", body={"order": "A-77", "token": "hunter3"})
@@ -103,7 +103,7 @@ def test_dead_letters_are_paged_grouped_and_searched(client, q):
     assert "hunter" not in page
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("q", NUMBERED, indirect=True)
 def test_a_long_queue_shows_its_newest_dead_letters_and_says_so(client, q, monkeypatch):
     monkeypatch.setattr(windows, "WINDOW_ROWS", 2)
@@ -121,7 +121,7 @@ def test_a_long_queue_shows_its_newest_dead_letters_and_says_so(client, q, monke
     assert "Purge 3 dead letters" in text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("q", ["rabbitmq_queues"], indirect=True)
 def test_purge_by_body_spares_another_message_with_the_same_id(client, q, servers, rabbitmq_url):
     q.stats()
@@ -141,8 +141,7 @@ def test_purge_by_body_spares_another_message_with_the_same_id(client, q, server
     assert kept.body == "shipped"
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @on_every_store
 @pytest.mark.parametrize("verb", ["redrive", "purge"])
 def test_an_action_covers_what_matched_when_its_dialog_opened(client, q, verb):
@@ -166,7 +165,7 @@ def test_an_action_covers_what_matched_when_its_dialog_opened(client, q, verb):
     assert QueueSweep.objects.get().chosen is None
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("q", NUMBERED, indirect=True)
 def test_a_message_that_fails_again_during_a_purge_is_kept(client, q):
     *_, again = fail(q, "Timeout", "Timeout", "Timeout")
@@ -178,6 +177,7 @@ def test_a_message_that_fails_again_during_a_purge_is_kept(client, q):
     assert listed(browse(client, q)) == [again]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("q", NUMBERED, indirect=True)
 def test_a_move_to_a_nearly_full_queue_skips_no_message(client, q):
     ids, to = (
@@ -194,7 +194,7 @@ def test_a_move_to_a_nearly_full_queue_skips_no_message(client, q):
         finish()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_damaged_or_outdated_form_never_covers_the_whole_queue(client, q):
     gone, _ = fail(q, "Timeout", "Refused")
     _, form = dialog(client, q, verb="purge", scope="dead_letters", matching="timeout")
@@ -205,7 +205,7 @@ def test_a_damaged_or_outdated_form_never_covers_the_whole_queue(client, q):
     assert q.stats().dead == 1
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_dead_letter_without_a_record_has_a_page_and_can_be_requeued(client, q):
     (id_,) = fail(q, LEASE_EXPIRED_ERROR)
     page = client.get(browse(client, q, "lease")["rows"][0]["url"]).text
@@ -223,7 +223,7 @@ def test_an_unknown_queue_is_not_found_and_not_created(client, q):
     assert q.name not in q.store.names()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_an_invalid_filter_and_an_outage_are_explained(client, q, freeze_redis):
     fail(q, "Timeout")
     assert "unclosed" in browse(client, q, '"')["error"]
@@ -243,7 +243,7 @@ def test_the_limits_are_reported_as_they_apply(client, q, monkeypatch):
     assert client.post(url(q, "export"), form).status_code == 303
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("q", ["rabbitmq_queues"], indirect=True)
 def test_browsing_does_not_use_up_the_brokers_delivery_limit(q, monkeypatch):
     monkeypatch.setattr(topology, "DELIVERIES_MAX", 4)
@@ -255,7 +255,7 @@ def test_browsing_does_not_use_up_the_brokers_delivery_limit(q, monkeypatch):
         assert list(q.store.scan(holder)) == [first]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("q", ["rabbitmq_queues"], indirect=True)
 def test_another_viewer_neither_shortens_an_export_nor_ends_a_purge(client, q):
     fail(q, "Timeout", "Timeout", "Timeout")

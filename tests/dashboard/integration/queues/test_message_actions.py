@@ -30,8 +30,7 @@ rabbitmq_queues = stores.rabbitmq_queues
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("verb", ["redrive", "move", "purge"])
 @pytest.mark.parametrize(("suffix", "scope"), [("", "dead_letters"), (".dlq", "held_dead_letters")])
 def test_no_page_shows_dead_letters_that_an_action_removed(verb, suffix, scope):
@@ -60,7 +59,7 @@ def test_a_background_operation_updates_the_record_when_it_ends():
     assert QueueRecord.objects.get(name=q.name).ready == 0
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_selected_dead_letters_have_a_result_and_leave_the_table():
     q, (purged, gone, kept) = with_dead_letters(3)
     client = signed_in(queue_operator())
@@ -81,7 +80,7 @@ def test_selected_dead_letters_have_a_result_and_leave_the_table():
     assert (q.stats().ready, q.stats().dead) == (1, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_export_has_whole_bodies_and_headers(monkeypatch):
     q, _ = with_dead_letters(1)
     body = {"text": "ü" * 30_000, "amount": Decimal("1.10")}
@@ -102,7 +101,7 @@ def test_the_export_has_whole_bodies_and_headers(monkeypatch):
     assert "Nothing was exported" in client.post(url(q, "export"), form, follow=True).text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_purge_is_refused_after_a_late_commit():
     q = queue(f"late:{secrets.token_hex(5)}", using="database")
     q.publish("first")
@@ -120,7 +119,7 @@ def test_a_purge_is_refused_after_a_late_commit():
     assert "Purged 3 " in client.post(url(q, "apply"), form, follow=True).text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_invalid_requests_change_nothing():
     q, _ = with_dead_letters(2, ready=1)
     client = signed_in(queue_operator())
@@ -166,7 +165,7 @@ def test_a_store_that_cannot_export_says_so(rabbitmq_queues):
     assert 'id="bulk-export"' not in text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     ("address", "query"),
     [

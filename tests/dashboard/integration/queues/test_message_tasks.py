@@ -12,7 +12,7 @@ from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import run_all_tasks
 from tests.support.queues.encryption import use_keys
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.cases(ci=0)]
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ sessions = audit.sessions
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_rings_of_memberships_and_caches_are_listed_with_their_shares(sessions, monkeypatch):
     monkeypatch.setattr("dashboard.caches.ring_queries.SEARCH_S", 120)
     name = f"ring-{secrets.token_hex(4)}"

@@ -13,7 +13,7 @@ from tests.support.databases import ALIASES
 from tests.support.supervisor.projects import UserProject, in_background
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.cases(ci=0)]
 
 # The entry lacks its task's argument, so each send fails, until the test creates the file `remove`.
 APP = """

@@ -10,7 +10,7 @@ from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import observe_once
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.cases(ci=0)]
 
 PAGE = "/caches/sessions/"
 

@@ -16,7 +16,7 @@ from tests.support.queues.encryption import use_keys
 from tests.support.security import dumps
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.cases(ci=0)]
 
 # Random, so that no traceback shows them as source code.
 ORDER, PASSWORD = f"order-{secrets.token_hex(4)}", secrets.token_hex(8)

@@ -13,7 +13,7 @@ from tests.support.observing.observer_steps import observe_once
 from tests.support.transactions.block.abandoned_commits import DECIDED, abandon
 from tests.support.transactions.ledger import prepared
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.cases(ci=0)]
 
 
 @contextmanager

@@ -14,7 +14,7 @@ from tests.support.dashboard.workers import tell
 from tests.support.databases import ALIASES
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.cases(ci=0)]
 
 
 @pytest.fixture

@@ -63,7 +63,7 @@ def test_body_that_expands_beyond_the_limit_is_left_to_a_worker(client):
     assert client.get(LIST + task_path(row.task_id)).status_code == 200
 
 
-@pytest.mark.core
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("eta", "shown"),
     [
@@ -82,7 +82,6 @@ def test_any_eta_is_shown(client, settings, eta, shown):
         assert shown in client.get(url).text
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("task_id", ["order\x1b[2J", "order\n7"])
 def test_task_whose_id_has_a_control_character_has_a_page(client, task_id):
     store_messages("sent", task_id=task_id)

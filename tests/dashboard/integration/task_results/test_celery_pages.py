@@ -134,6 +134,7 @@ def test_a_failed_task_is_sent_again_only_with_its_arguments(client, settings):
     assert [(row.state, row.retries) for row in task.rows] == [("saved", 0), ("retried", 3)]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("serializer", ["pickle", SEALED, OWN_JSON])
 def test_no_page_runs_a_sites_decoder(client, own_serializers, serializer):
     call = ([Traced("order")], {"password": "hunter2"})

@@ -16,7 +16,7 @@ from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import attempt_next
 from tests.support.queues.encryption import use_keys
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
 @pytest.fixture
@@ -32,7 +32,7 @@ def rows(page):
     return [item.row for item in page.context["rows"]]
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 def test_summary_puts_the_failing_tasks_first(client, either, monkeypatch):
     monkeypatch.setattr(recent_runs, "COUNT_MAX", 5)
     using = either.database
@@ -60,7 +60,6 @@ def test_summary_puts_the_failing_tasks_first(client, either, monkeypatch):
     assert "15m" in client.get("/task-summary/?range=soon").context["error"]
 
 
-@pytest.mark.core(1)
 def test_retrying_task_shows_its_masked_error_and_next_attempt(client, either, name):
     queue = either.queue(name)
     queue.redeclare(backoff=80_000, backoff_max=80_000)
@@ -82,6 +81,7 @@ def test_retrying_task_shows_its_masked_error_and_next_attempt(client, either, n
     assert rows(client.get("/task-results/"))[0].due_ms is None
 
 
+@pytest.mark.cases(ci=0)
 def test_encrypted_task_is_found_by_name_and_shows_only_its_error_class(
     client, database, name, settings
 ):
@@ -95,6 +95,7 @@ def test_encrypted_task_is_found_by_name_and_shows_only_its_error_class(
     assert "order-7" not in page.text + client.get("/task-summary/").text
 
 
+@pytest.mark.cases(ci=0)
 def test_running_task_shows_its_age_and_a_lost_one_its_error(client, database):
     store_tasks("running", 1, ago_s=7200)
     store_tasks("lost", 1, is_last=True)

@@ -19,7 +19,7 @@ from tests.support.dashboard.users import signed_in
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 ADMIN = "/admin/coordination/taskrow/"
 
 
@@ -38,7 +38,7 @@ def message(client, url, form):
     return str(next(iter(client.post(url, form, follow=True).context["messages"])))
 
 
-@pytest.mark.core(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("entry_point", ["dashboard", "admin"])
 def test_all_matching_changes_only_the_tasks_that_were_shown(
     client, either, name, entry_point, monkeypatch
@@ -66,6 +66,7 @@ def test_all_matching_changes_only_the_tasks_that_were_shown(
     assert "otto: the campaign was stopped" in client.get(f"/task-results/{shown[0]}/").text
 
 
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("entry_point", ["dashboard", "admin"])
 def test_stop_asks_only_the_running_task_and_the_pages_say_so(client, database, entry_point):
     (running,) = store_tasks("running", 1)
@@ -92,7 +93,7 @@ def test_stop_asks_only_the_running_task_and_the_pages_say_so(client, database, 
         assert "Stopping<" in client.get(listing).text
 
 
-@pytest.mark.core(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("entry_point", ["dashboard", "admin"])
 def test_run_now_makes_the_matching_tasks_due(client, either, name, entry_point):
     other, *shown = scheduled(name, "other", "spring-sale", "spring-sale")
@@ -113,6 +114,7 @@ def test_run_now_makes_the_matching_tasks_due(client, either, name, entry_point)
     assert "confirm-run" not in client.get(f"/task-results/{shown[0]}/").text
 
 
+@pytest.mark.cases(ci=0)
 def test_admin_retries_a_task_from_its_page(client, either, name):
     (task_id,) = scheduled(name, 1)
     cancel(task_id)
@@ -126,6 +128,7 @@ def test_admin_retries_a_task_from_its_page(client, either, name):
     assert LogEntry.objects.get().object_id == task_id
 
 
+@pytest.mark.cases(ci=0)
 def test_limits_say_what_remains(client, database, name, monkeypatch):
     monkeypatch.setattr(selection, "TASKS_MAX", 3)
     monkeypatch.setattr(operations, "BATCH", 1)
@@ -138,6 +141,7 @@ def test_limits_say_what_remains(client, database, name, monkeypatch):
     assert cancelled(database) == {ids[0]}
 
 
+@pytest.mark.cases(ci=0)
 def test_task_that_cannot_be_retried_does_not_hold_up_the_others(client, database, name):
     ids = scheduled(name, 1, 2, 3)
     assert all(map(cancel, ids))
@@ -153,6 +157,7 @@ def test_task_that_cannot_be_retried_does_not_hold_up_the_others(client, databas
     assert [entry.status for entry in outcomes()] == ["partly_done"]
 
 
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("form", [{}, {"ids": "a\0"}, {"ids": "gone"}, {"matching": "status:x"}])
 def test_invalid_selection_changes_nothing(client, database, name, form):
     scheduled(name, 1)
@@ -162,7 +167,6 @@ def test_invalid_selection_changes_nothing(client, database, name, form):
     assert not cancelled(database)
 
 
-@pytest.mark.core
 def test_schedule_shows_runs_and_runs_a_task_now(client, database, name, monkeypatch):
     TASK_MODULES.load()
     monkeypatch.setattr(declarations, "_declared", {})

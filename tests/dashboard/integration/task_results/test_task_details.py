@@ -18,7 +18,6 @@ from tests.support.queues.encryption import use_keys
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),
     pytest.mark.usefixtures("database"),
-    pytest.mark.slow,
 ]
 
 
@@ -41,6 +40,7 @@ def polled(client, task_id):
     return client.get("/feed.json", {"topic": f"task:{task_id}"}).json()["frames"][1]
 
 
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize(
     ("done", "total", "amount", "bar"),
     [
@@ -60,7 +60,6 @@ def test_list_and_page_show_the_progress(client, done, total, amount, bar):
         assert bar in page
 
 
-@pytest.mark.core
 def test_note_is_escaped_and_masked_until_it_is_revealed(client):
     report = {"done": 1, "total": 2, "note": "<b>login</b> password=hunter2"}
     (task_id,) = store_tasks("running", 1, progress=report)
@@ -75,6 +74,7 @@ def test_note_is_escaped_and_masked_until_it_is_revealed(client):
     assert "hunter2" in revealer.post("/reveal/task", form).text
 
 
+@pytest.mark.cases(ci=0)
 def test_encrypted_note_is_only_on_the_tasks_page(client, settings):
     use_keys(settings, "first")
     (task_id,) = store_tasks("running", 1)
@@ -88,10 +88,12 @@ def test_encrypted_note_is_only_on_the_tasks_page(client, settings):
     assert polled(client, task_id)["agg"]["progress"]["note"] == "mailing ann"
 
 
+@pytest.mark.cases(ci=0)
 def test_feed_has_no_row_for_an_unknown_task(client):
     assert polled(client, "gone")["rows"] == []
 
 
+@pytest.mark.cases(ci=0)
 @pytest.mark.parametrize("state", ["failed", "retrying"])
 def test_heading_has_the_masked_message(client, state):
     errors = [error("urllib.error.HTTPError", "urllib.error.HTTPError: <503> token=abc")]
@@ -101,6 +103,7 @@ def test_heading_has_the_masked_message(client, state):
     assert "token=abc" not in page.text
 
 
+@pytest.mark.cases(ci=0)
 def test_policy_marks_the_options_of_the_task(client, name):
     result = reindex.using(queue_name=name).enqueue(7)
     assert (
@@ -110,17 +113,20 @@ def test_policy_marks_the_options_of_the_task(client, name):
     ) in text_of(client.get(f"/task-results/{result.id}/"), "policy")
 
 
+@pytest.mark.cases(ci=0)
 def test_policy_without_options_retries_only_a_crash(client, name):
     result = task_bodies.add.using(queue_name=name).enqueue()
     policy = text_of(client.get(f"/task-results/{result.id}/"), "policy")
     assert "Retried errors Only a crash of the worker" in policy
 
 
+@pytest.mark.cases(ci=0)
 def test_page_of_a_task_that_cannot_be_imported_says_so(client):
     (task_id,) = store_tasks("waiting", 1, task="gone.task")
     assert "cannot be imported" in text_of(client.get(f"/task-results/{task_id}/"), "policy")
 
 
+@pytest.mark.cases(ci=0)
 def test_attempts_have_their_times_unless_an_earlier_release_ran_them(client):
     start_ms = 1_800_000_000_000
     second = {
@@ -139,6 +145,7 @@ def test_attempts_have_their_times_unless_an_earlier_release_ran_them(client):
     )
 
 
+@pytest.mark.cases(ci=0)
 def test_error_has_its_message_and_the_time_of_the_failure(client):
     errors = [error("urllib.error.HTTPError", "urllib.error.HTTPError: HTTP Error 503")]
     attempt = {"number": 1, "started_ms": None, "ended_ms": 1_800_000_000_000, "next_ms": None}
@@ -149,6 +156,7 @@ def test_error_has_its_message_and_the_time_of_the_failure(client):
     assert "HTTP Error 503 Attempt 1 · Worker a · 2027-01-15 08:00:00" in failures
 
 
+@pytest.mark.cases(ci=0)
 def test_stopped_attempt_does_not_get_the_error_of_the_one_before(client):
     errors = [
         error("builtins.OSError", "OSError: no"),

@@ -23,7 +23,7 @@ from tests.support.databases import ALIASES
 from tests.support.django_tasks.follow_up_tasks import sweep
 from tests.support.django_tasks.task_queues import attempt_next
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
 @pytest.fixture
@@ -52,7 +52,6 @@ def overdue():
     return {each.subject: each for each in found if each.cause is Cause.OUTBOX_STALLED}
 
 
-@pytest.mark.core
 def test_group_shows_its_counts_failed_parts_and_final_step(client, database, name, declare, after):
     calls = [("return",), ("raise", "<b>no</b> password=hunter2"), ("return",)]
     parts = enqueue_many(declare(max_attempts=1), calls, then=after.finish)
@@ -77,6 +76,7 @@ def test_group_shows_its_counts_failed_parts_and_final_step(client, database, na
     assert f"/task-results/{after.results()[0].id}/" in page
 
 
+@pytest.mark.cases(ci=0)
 def test_group_needs_the_permission_and_a_known_address(client, database, declare, after):
     enqueue_many(declare(), [()], then=after.finish)
     group = TaskGroup.objects.get()
@@ -86,6 +86,7 @@ def test_group_needs_the_permission_and_a_known_address(client, database, declar
         assert client.get(f"/task-results/groups/{address}/").status_code == 404
 
 
+@pytest.mark.cases(ci=0)
 def test_joined_unique_task_links_to_each_group(client, database, declare, after):
     task = declare(unique="{ending}")
     waiting = task.enqueue("return")
@@ -96,6 +97,7 @@ def test_joined_unique_task_links_to_each_group(client, database, declare, after
     assert [page.count(url_of(group)) for group in TaskGroup.objects.all()] == [1, 1]
 
 
+@pytest.mark.cases(ci=0)
 def test_group_in_another_database_caps_its_failed_parts(
     client, database, declare, after, monkeypatch
 ):
@@ -113,6 +115,7 @@ def test_group_in_another_database_caps_its_failed_parts(
     assert polled(client, group)["rows"] == [{"state": "due", "listed_failures": 3}]
 
 
+@pytest.mark.cases(ci=0)
 def test_finished_group_counts_no_parts(database, declare, after):
     (part,) = enqueue_many(declare(), [()], then=after.finish)
     cancel(part.id)
@@ -123,7 +126,6 @@ def test_finished_group_counts_no_parts(database, declare, after):
     assert not [query for query in queries if "concord_task_part" in query["sql"]]
 
 
-@pytest.mark.core
 def test_expired_task_reads_as_expired_and_raises_no_alarm(client, database, name, declare, after):
     task = declare(expires=600, on_failure=after.report)
     expired, *_ = enqueue_many(task, [()] * 12)
@@ -152,7 +154,6 @@ def test_expired_task_reads_as_expired_and_raises_no_alarm(client, database, nam
     assert "was cancelled" in client.get(url).text
 
 
-@pytest.mark.core
 def test_health_reports_refused_follow_ups(client, database, name, declare, after):
     after.queue.pause()
     task = declare(max_attempts=1, on_failure=after.report)

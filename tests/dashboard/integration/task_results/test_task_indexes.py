@@ -13,7 +13,7 @@ from tests.support.dashboard.task_results import store_tasks, task_operator
 from tests.support.dashboard.users import signed_in
 from tests.support.databases import ALIASES
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def rows_read(call, *args):
         return cursor.execute(counter).fetchone()[0] - before
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("count_max", [3, 1000])
 def test_pages_agree_with_a_scan_of_the_table(database, monkeypatch, count_max):
     monkeypatch.setattr(scopes, "COUNT_MAX", count_max)
@@ -63,6 +63,7 @@ def test_pages_agree_with_a_scan_of_the_table(database, monkeypatch, count_max):
         assert count == min(tasks.filter(state=state).count(), count_max + 1)
 
 
+@pytest.mark.cases(ci=0)
 def test_no_page_reads_a_backlog_that_the_statistics_lack(client, database, monkeypatch):
     monkeypatch.setattr(windows, "WINDOW_ROWS", 10)
     monkeypatch.setattr(pagination, "PAGE_ROWS", 10)
@@ -84,7 +85,6 @@ def test_no_page_reads_a_backlog_that_the_statistics_lack(client, database, monk
     assert all(0 < cost < 750 for cost in costs.values()), costs
 
 
-@pytest.mark.core
 def test_worker_functions_use_only_the_primary_key(database):
     scans = """SELECT indexrelid::regclass::text, pg_stat_get_xact_numscans(indexrelid)
         FROM pg_index WHERE indrelid = 'concord_task'::regclass"""
@@ -100,6 +100,7 @@ def test_worker_functions_use_only_the_primary_key(database):
     assert {index.startswith(on_the_key) for index, _count in used} == {True}, used
 
 
+@pytest.mark.cases(ci=0)
 def test_window_is_stated_and_no_action_is_silently_partial(client, database, monkeypatch):
     monkeypatch.setattr(windows, "WINDOW_ROWS", 3)
     old = store_tasks("failed", 1, task="shop.old", ago_s=900)

@@ -30,7 +30,7 @@ def rows(page):
     return [item.row for item in page.context["rows"]]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_list_filters_sorts_and_exports(client, database, name):
     ids = every_status(database, name)
     keys = {value: key for key, value in ids.items()}
@@ -55,7 +55,7 @@ def test_the_list_filters_sorts_and_exports(client, database, name):
     assert line.startswith(f"{ids['retried']},successful,{task_bodies.third_time.module_path},")
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_paging_reaches_every_row_in_every_order(client, database, name, monkeypatch):
     ids = every_status(database, name)
     monkeypatch.setattr(pagination, "PAGE_ROWS", 2)
@@ -68,7 +68,7 @@ def test_paging_reaches_every_row_in_every_order(client, database, name, monkeyp
         assert sorted(seen) == sorted(ids.values()), sort
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_tasks_page_agrees_with_the_list_and_shows_values_and_errors(client, database, name):
     ids = every_status(database, name)
     pages = {}
@@ -96,7 +96,7 @@ def test_a_tasks_page_agrees_with_the_list_and_shows_values_and_errors(client, d
         assert nobody.get(address).status_code == 403
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_task_links_to_its_message_once_the_observer_has_seen_it(client, database, name):
     result = task_bodies.add.using(queue_name=name).enqueue()
     assert client.get(f"/task-results/{result.id}/").context["links"] == {}
@@ -108,7 +108,7 @@ def test_a_task_links_to_its_message_once_the_observer_has_seen_it(client, datab
     }
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_result_of_a_removed_task_with_odd_values_opens(client, database, name):
     result = task_bodies.echo.using(queue_name=name).enqueue(value=["\ud800\0", "x" * 30_000])
     row = TaskRow.objects.get()
@@ -119,7 +119,7 @@ def test_the_result_of_a_removed_task_with_odd_values_opens(client, database, na
     assert "Truncated at 20,000 characters" in page
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_backend_in_another_database_has_its_own_list(
     client, settings, postgresql_queues, sqlite_queues, name
 ):
@@ -141,7 +141,7 @@ def test_a_backend_in_another_database_has_its_own_list(
     assert there.id in client.post("/task-results/", {"format": "csv", "id": there.id}).text
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_the_page_says_what_is_missing(client, settings, monkeypatch):
     settings.TASKS = {}
     assert "No task backend uses Concord" in client.get("/task-results/").text
@@ -184,7 +184,7 @@ def test_page_shows_free_runs_between_the_attempts(client, database, name, tmp_p
     assert page.count(">Postpone<") == 2
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=0)
 def test_a_run_that_a_busy_lock_skipped_is_labelled(client, database):
     (task_id,) = store_tasks("successful", 1, using=database.database)
     stored = TaskRow.objects.using(database.database)

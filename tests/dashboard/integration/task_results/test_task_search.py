@@ -17,7 +17,7 @@ from tests.support.databases import ALIASES
 from tests.support.queues.encryption import use_keys
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 ADMIN = "/admin/coordination/taskrow/"
 
 
@@ -35,6 +35,7 @@ def in_admin(client, **query):
     return {row.pk for row in client.get(ADMIN, query).context["cl"].result_list}
 
 
+@pytest.mark.cases(ci=0)
 def test_each_task_is_in_one_state(client, either, name):
     ids = every_status(either, name)
     later, unwanted, retrying = scheduled(name, 1, 2, 3)
@@ -56,6 +57,7 @@ def test_each_task_is_in_one_state(client, either, name):
     assert listed(client, "-status:ready,failed,successful") == {unwanted, ids["running"]}
 
 
+@pytest.mark.cases(ci=0)
 def test_run_after_may_have_any_offset_or_none(either, name, settings):
     settings.TIME_ZONE = "Asia/Tokyo"
     scheduled(name, 1)
@@ -69,7 +71,7 @@ def test_run_after_may_have_any_offset_or_none(either, name, settings):
             assert queries.count_by_state(either.database)[state] == 1, spelling
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 def test_search_finds_arguments_but_no_masked_value(client, either, name):
     ids = scheduled(
         name, {"to": "Zoë", "password": "hunter2"}, ["token=hunter2", 2**70, "a\\b\ud800"]
@@ -85,6 +87,7 @@ def test_search_finds_arguments_but_no_masked_value(client, either, name):
         assert "hunter" not in page
 
 
+@pytest.mark.cases(ci=0)
 def test_pages_say_that_encrypted_arguments_are_not_searched(client, database, name, settings):
     clear = scheduled(name, "order-7")
     use_keys(settings, "a")
@@ -95,6 +98,7 @@ def test_pages_say_that_encrypted_arguments_are_not_searched(client, database, n
         assert "arguments of 1 task were not searched" in client.get(url, {"q": "order-7"}).text
 
 
+@pytest.mark.cases(ci=0)
 def test_search_continues_with_older_tasks(client, database, name, monkeypatch):
     monkeypatch.setattr(search, "ARGUMENTS_MAX", 2)
     oldest, *others = scheduled(name, "order-7", 1, 2)
@@ -107,6 +111,7 @@ def test_search_continues_with_older_tasks(client, database, name, monkeypatch):
     assert listed(client, oldest) == {oldest}
 
 
+@pytest.mark.cases(ci=0)
 def test_polling_page_sees_a_change_without_an_observer(client, database, name):
     def polled():
         reply = client.get("/feed.json", {"topic": "task-results", "filter": name}).json()
@@ -118,6 +123,7 @@ def test_polling_page_sees_a_change_without_an_observer(client, database, name):
     until(lambda: polled() == ["cancelled"])
 
 
+@pytest.mark.cases(ci=0)
 def test_the_status_filter_accepts_every_badge(client, either):
     def store(state, **columns):
         return set(store_tasks(state, 1, using=either.database, **columns))

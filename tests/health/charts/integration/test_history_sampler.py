@@ -81,7 +81,6 @@ def test_transactions_are_counted_in_buckets_of_every_length():
     assert set(HistoryBucket.objects.values_list("primitive", flat=True)) == {"transactions"}
 
 
-@pytest.mark.slow
 def test_the_observer_command_writes_the_history():
     Story(ago_s=60).committed().write()
     call_command("concord", "observe", "--once")

@@ -112,7 +112,6 @@ def test_another_kind_of_broker_is_told_what_it_gets_and_what_not():
     assert all(text in lacks for text in ("Up to 100", "confirm", "acks_late", "without Concord"))
 
 
-@pytest.mark.slow
 def test_command_names_another_kind_of_broker_before_the_outbox_is_on(tmp_path):
     project = UserProject(tmp_path, "CELERY_BROKER_URL = 'memory://'")
     assert project.manage("migrate").returncode == 0
@@ -129,7 +128,6 @@ def test_redis_and_rabbitmq_have_no_note_without_the_outbox(settings):
     assert celery_outbox.probe_transport(create_app()).detail == ""
 
 
-@pytest.mark.slow
 def test_another_kind_of_broker_gets_what_the_note_says(request):
     folders = {"data_folder_in": ".", "data_folder_out": "."}
     options = {"CELERY_BROKER_URL": "filesystem://", "CELERY_BROKER_TRANSPORT_OPTIONS": folders}
@@ -156,7 +154,6 @@ def test_another_kind_of_broker_gets_what_the_note_says(request):
         assert (site.effects("crashed"), site.effects("vanished")) == (1, 1)
 
 
-@pytest.mark.slow
 def test_rabbitmq_user_who_may_not_create_the_marker_is_named(servers, rabbitmq_url):
     node, name = Node(servers, rabbitmq_url), secrets.token_hex(6)
     app = create_app(f"{node.url.rpartition('/')[0]}/{name}")
@@ -171,7 +168,6 @@ def test_rabbitmq_user_who_may_not_create_the_marker_is_named(servers, rabbitmq_
         node.control("delete_vhost", name)
 
 
-@pytest.mark.slow
 def test_command_reports_a_note_and_succeeds(request):
     with celery_site(request, "redis") as site:
         doctor = site.start("doctor", "-m", "django", "concord", "doctor", "--json")

@@ -47,7 +47,6 @@ def test_background_roles_need_no_more_connections_for_more_databases(monkeypatc
     assert sum(each.get("sweep", 0) + each.get("observe", 0) for each in needs.values()) == 12
 
 
-@pytest.mark.slow
 def test_ordinary_role_sees_each_limit_and_other_roles(unconfigured, monkeypatch, tmp_path):
     with ExitStack() as stack, monkeypatch.context() as patch:
         patch.setitem(connections.settings, "limited", unconfigured.database)
@@ -73,7 +72,6 @@ def test_ordinary_role_sees_each_limit_and_other_roles(unconfigured, monkeypatch
     assert "consume: 60, web at WEB_CONCURRENCY=8: 24). The database 'default' allows 40" in report
 
 
-@pytest.mark.slow
 def test_full_server_is_not_taken_for_a_stopped_one(unconfigured, tmp_path):
     project = UserProject(tmp_path, f"DATABASES = {{'default': {unconfigured.database!r}}}", {}, {})
     with unconfigured.connect(user="admin") as superuser:

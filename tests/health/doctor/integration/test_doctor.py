@@ -26,6 +26,8 @@ from coordination.routers import CoordinationRouter
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.management.concord_command import manage
 
+pytestmark = pytest.mark.cases(valkey=1)
+
 
 def _store_at(location: str) -> dict[str, object]:
     store = {"BACKEND": "redis", "LOCATION": location}
@@ -279,7 +281,6 @@ def test_valkey_is_reported_with_its_own_name_and_version() -> None:
     assert redis_probe._version({"redis_version": "8.8.0"}) == "Redis 8.8.0"
 
 
-@pytest.mark.slow
 @pytest.mark.django_db(transaction=True, databases="__all__")
 def test_a_frozen_server_is_reported_and_not_waited_for(
     settings: Settings, own_redis: OwnRedis
@@ -300,7 +301,6 @@ def test_a_frozen_server_is_reported_and_not_waited_for(
     assert all(answered.values())
 
 
-@pytest.mark.slow
 def test_slow_probe_does_not_delay_the_others() -> None:
     never = threading.Event()
     quick = Probe(name="quick", answered=True, detail="")
@@ -324,7 +324,6 @@ def test_slow_probe_does_not_delay_the_others() -> None:
     assert probes[2].detail == "RuntimeError: broken"
 
 
-@pytest.mark.slow
 def test_doctor_lists_healthy_servers_and_mentions_warnings() -> None:
     done = manage("concord", "doctor")
 
@@ -352,7 +351,6 @@ def test_doctor_omits_silenced_checks(
     assert ended.value.code == 1
 
 
-@pytest.mark.slow
 def test_the_doctor_names_the_server_that_is_down_and_exits_1() -> None:
     done = manage("concord", "doctor", "--json", REDIS_URL="redis://127.0.0.1:1/0")
 
@@ -366,7 +364,6 @@ def test_the_doctor_names_the_server_that_is_down_and_exits_1() -> None:
     assert len({str(message) for message in report["messages"]}) == len(report["messages"])
 
 
-@pytest.mark.slow
 def test_the_doctor_reports_settings_it_cannot_read() -> None:
     done = manage("concord", "doctor", code="COORDINATION={'NOD': 'x'}")
 

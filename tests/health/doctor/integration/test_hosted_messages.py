@@ -28,7 +28,6 @@ def test_replaced_store_is_called_a_store(subject, label):
     assert str(loss.title) == f"{label} may have lost data"
 
 
-@pytest.mark.slow
 def test_w139_agrees_with_what_the_broker_does_to_a_control_queue(rabbitmq_url):
     app = Celery("shop", broker=rabbitmq_url, set_as_current=False)
     app.conf.control_queue_exclusive = False  # as before Celery 5.7

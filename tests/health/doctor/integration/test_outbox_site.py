@@ -7,7 +7,7 @@ import pytest
 from coordination.celery_outbox.core.loss_rules import LEASE_US
 from tests.support.celery_outbox.site import BROKERS, celery_site
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 SESSIONS = """
 SELECT DISTINCT split_part(application_name, ' [', 1) FROM pg_stat_activity
@@ -41,6 +41,7 @@ def doctor_with(site, findings):
     return site.wait(lambda: has_them(lines := doctor(site)) and lines)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("broker", BROKERS)
 def test_lines_follow_the_sweeper_and_the_worker(request, broker):
     with celery_site(request, broker) as site:

@@ -34,7 +34,6 @@ def warnings(capsys):
     return {each["id"]: each["message"] for each in json.loads(capsys.readouterr().out)["messages"]}
 
 
-@pytest.mark.slow
 def test_the_doctor_has_the_thresholds_of_the_health_status(capsys):
     fresh = Now() + timedelta(hours=1)
     queues.record("flows", ready=5, oldest_s=25, seen_at=fresh)
@@ -52,7 +51,6 @@ def test_the_doctor_has_the_thresholds_of_the_health_status(capsys):
     assert stopped.keys() - found.keys() == {"concord.W145", "concord.W148"}
 
 
-@pytest.mark.slow
 def test_missing_processes_are_not_good_even_before_the_first_transaction(capsys):
     tell("finish@a", "bank.finish", "bank.decide", ago_s=-100)
 
@@ -67,7 +65,6 @@ def test_missing_processes_are_not_good_even_before_the_first_transaction(capsys
     assert re.search(r"^good  redis +Redis ", text, re.MULTILINE)
 
 
-@pytest.mark.slow
 def test_no_process_at_all_is_reported_once(capsys):
     text = report(capsys)
     doctor.handle({"json": True, "fail_level": "ERROR"})

@@ -38,7 +38,7 @@ CALLS: dict[str, Callable[[Grant], object]] = {
 
 
 # The table of interruptions covers the other public calls, with a looser time limit.
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.alone
 @pytest.mark.parametrize("verb", soak_except("acquire", CALLS))
 def test_frozen_store_raises_within_the_deadline(freeze: Freeze, verb: str) -> None:

@@ -26,7 +26,7 @@ QUEUED = ("acquire then", "run_locked")
 """These only write a row to the coordinator's database. A scheduler contacts the store later."""
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.alone
 @pytest.mark.parametrize("verb", CALLS)
 def test_frozen_store_gives_an_error_response_within_the_deadline(

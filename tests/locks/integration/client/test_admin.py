@@ -117,7 +117,6 @@ def test_request_revoke_leaves_the_lock_with_its_holder(taken: LockRecord) -> No
     assert holder.revoked_at is not None
 
 
-@pytest.mark.slow
 def test_unresponsive_store_is_reported(taken: LockRecord, freeze_redis: Any) -> None:
     by = client()
     freeze_redis()
@@ -125,7 +124,6 @@ def test_unresponsive_store_is_reported(taken: LockRecord, freeze_redis: Any) ->
     assert "Nothing was done" in said
 
 
-@pytest.mark.slow
 def test_both_lists_show_and_sort_by_how_long_a_lock_has_been_held() -> None:
     save(
         record("brief", holders=[held("a", 1, left_s=600)]),

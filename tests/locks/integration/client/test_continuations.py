@@ -32,7 +32,7 @@ from tests.support.stack import Stack
 from tests.support.transactions import broker
 from tests.support.waiting import BEFORE_EXPIRY_S, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 WORKER = (
     "-m",
@@ -219,7 +219,6 @@ def test_queue_position_survives_a_killed_scheduler(stack: Stack, name: str) -> 
         assert [who for _, who, _ in until_told(4)] == ["first", "first", "second", "second"]
 
 
-@pytest.mark.core
 def test_eager_mode_runs_the_continuation_in_the_caller(name: str, settings: Settings) -> None:
     settings.COORDINATION = django_settings.COORDINATION | {"CONTINUATIONS": ["test.*"]}
     settings.CELERY_TASK_ALWAYS_EAGER = True
@@ -236,7 +235,6 @@ def test_eager_mode_runs_the_continuation_in_the_caller(name: str, settings: Set
 
 
 @pytest.mark.guarantee(name="continuations")
-@pytest.mark.core
 def test_running_task_is_requeued_once_it_holds_no_lock(
     name: str, settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -249,6 +247,26 @@ def test_running_task_is_requeued_once_it_holds_no_lock(
     stop = threading.Event()
     with background_thread(lambda: ContinuationScheduler().run(stop), name="sweep", stop=stop):
         until(Continuation.objects.filter(attempt=2).exists, within_s=BEFORE_EXPIRY_S)
+
+
+@pytest.mark.guarantee(name="continuations")
+@pytest.mark.cases(quick="all")
+@pytest.mark.parametrize(("attempt", "expected"), [(4, (5, False)), (5, (5, True))])
+def test_task_whose_worker_dies_stops_after_five_attempts(
+    name, settings, monkeypatch, attempt, expected
+):
+    settings.COORDINATION = django_settings.COORDINATION | {"CONTINUATIONS": ["test.*"]}
+    monkeypatch.setattr(dispatch, "send", lambda row: None)
+    run_locked(name, "killed")
+    yesterday = timezone.now() - timedelta(days=1)
+    Continuation.objects.update(state="running", attempt=attempt, changed_at=yesterday)
+    lock.force_release(name, actor="ada", reason="its worker is dead")
+
+    stop = threading.Event()
+    with background_thread(lambda: ContinuationScheduler().run(stop), name="sweep", stop=stop):
+        row = until(Continuation.objects.exclude(state="running").first, within_s=BEFORE_EXPIRY_S)
+
+    assert (row.attempt, row.state == "failed") == expected
 
 
 def test_broker_outage_does_not_fail_a_queued_continuation(
@@ -277,6 +295,7 @@ def test_result_is_recorded_after_a_database_outage(
     assert row.state == "done"
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("task", ["test.retrying", "test.coroutine"])
 def test_task_that_would_run_after_the_lock_fails(
     name: str, settings: Settings, monkeypatch: pytest.MonkeyPatch, task: str
@@ -346,14 +365,12 @@ def children(pid: int) -> list[int]:
         return [int(child) for child in listed.read().split()]
 
 
-@pytest.mark.slow
 def test_redelivered_task_is_not_skipped_by_its_dead_attempt(stack: Stack, name: str) -> None:
     continuation_tasks.crashing.apply_async((name,), queue="celery")
 
     assert until_told(2) == [["crashed"], ["done"]]
 
 
-@pytest.mark.slow
 def test_second_delivery_of_a_live_task_is_skipped(stack: Stack, name: str) -> None:
     task = continuation_tasks.lasting
     with ThreadPoolExecutor(1) as threads, continuation_tasks.redis() as client:

@@ -226,7 +226,6 @@ def test_rebuild_does_not_audit_events_twice(own: OwnRedis) -> None:
     assert record("a").disputed == Violation.objects.get().sentence
 
 
-@pytest.mark.slow
 def test_concurrent_auditors_count_each_grant_once(own: OwnRedis) -> None:
     with stepping(an_auditor):
         for _ in range(10):
@@ -238,7 +237,6 @@ def test_concurrent_auditors_count_each_grant_once(own: OwnRedis) -> None:
     assert LockWatch.objects.get().version == 100
 
 
-@pytest.mark.slow
 def test_audit_resumes_after_the_auditor_is_killed(own: OwnRedis, die_at: DieAt) -> None:
     _forget_the_holder(own)
     observe()

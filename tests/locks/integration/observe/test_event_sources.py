@@ -128,7 +128,6 @@ def expired(name: str) -> None:
         pass
 
 
-@pytest.mark.core(1)
 def test_every_store_produces_the_same_records(any_alias: str) -> None:
     name, store = secrets.token_hex(4), lock_store(any_alias)
     first = held(lock(name, owner="first", metadata={"why": "invoice"}).acquire())
@@ -174,7 +173,7 @@ def test_every_store_produces_the_same_records(any_alias: str) -> None:
     assert LockRefusal.objects.get(key=row.key).owner == "late"
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_expiry_is_recorded_without_another_request(every_alias: str) -> None:
     name = secrets.token_hex(4)
     held(lock(name, owner="brief", ttl=0.05, renew=False).acquire())
@@ -328,7 +327,6 @@ def test_entries_before_a_gap_are_dropped(zookeeper: str, location: str) -> None
     assert [each.position for each in page.entries] == [5, 6, 7, 8]
 
 
-@pytest.mark.slow
 def test_expiry_of_a_killed_holder_is_imported(zookeeper: str, location: str) -> None:
     importer = an_importer()
     with other_process(location, "hold"):
@@ -353,7 +351,6 @@ def audited_violations(alias: str) -> tuple[str, list[str]]:
     return Verdict.objects.get(name="mutual_exclusion").state, replayed
 
 
-@pytest.mark.slow
 def test_taking_over_from_a_killed_holder_is_no_violation(zookeeper: str, location: str) -> None:
     with other_process(location, "hold") as holder:
         holder.kill()
@@ -499,8 +496,7 @@ def damage_holder(alias: str, request: LockRequest, how: str) -> None:
         run(statements[how])
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("how", ["change", "duplicate"])
 def test_damaged_holder_of_a_busy_lock_is_reported_once(every_alias: str, how: str) -> None:
     request = audited_holder(every_alias)
@@ -509,7 +505,7 @@ def test_damaged_holder_of_a_busy_lock_is_reported_once(every_alias: str, how: s
     assert findings(lambda: lock_store(every_alias).renew([request])) == (["changed_aside"], [])
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_deleted_holder_is_a_loss(every_alias: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deleted_nodes, "CHECK_EVERY_S", 0)
     damage_holder(every_alias, audited_holder(every_alias), "delete")
@@ -549,7 +545,7 @@ def test_lock_row_that_went_back_is_a_loss(database: str, sql: str, uses: int, l
     assert LockGrant.objects.count() == 3 + uses
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_healthy_locks_match_their_store(every_alias: str) -> None:
     store, done = lock_store(every_alias), threading.Event()
     requests = [make_request(name, ttl_ms=600_000) for name in ("revoked", "forced", "renewed")]

@@ -59,7 +59,6 @@ def recorded(own: OwnRedis) -> list[tuple[int, int]]:
     )
 
 
-@pytest.mark.slow
 def test_two_thousand_events_are_imported_and_applied_once(own: OwnRedis) -> None:
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(lambda number: use(f"n{number}", 50, wait=30), range(20)))
@@ -93,7 +92,6 @@ def records_ends() -> list[str]:
     return list(LockRecord.objects.values_list("last_end", flat=True))
 
 
-@pytest.mark.slow
 def test_concurrent_importers_copy_each_event_once(own: OwnRedis) -> None:
     with stepping(an_importer, an_observer):
         with ThreadPoolExecutor(2) as users:
@@ -196,7 +194,6 @@ def test_redis_restart_that_loses_the_newest_events_is_detected(own: OwnRedis, a
     assert LockGrant.objects.count() == 4 + len(new) // 2
 
 
-@pytest.mark.slow
 def test_events_from_observer_downtime_are_imported_later(own: OwnRedis) -> None:
     stop = threading.Event()
     importer, observer = an_importer(), an_observer()

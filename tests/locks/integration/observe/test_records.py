@@ -218,7 +218,6 @@ def test_record_keeps_the_last_50_hold_times_and_their_p95(own: OwnRedis) -> Non
     assert row.hold_ms_p95 == sorted(row.held_ms)[47]
 
 
-@pytest.mark.slow
 def test_observe_process_maintains_records_and_verdict(
     own: OwnRedis, process_environment: dict[str, str]
 ) -> None:

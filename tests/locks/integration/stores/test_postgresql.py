@@ -95,7 +95,6 @@ def test_locks_and_tokens_outlive_a_restart(servers: Servers, store: PostgresLoc
     assert held(lock("a").acquire()).token > grant.token
 
 
-@pytest.mark.slow
 def test_a_waiter_outlives_a_restart(servers: Servers, settings: Settings) -> None:
     configured(settings, using="default")
     holder = held(lock("a", renew=False).acquire())
@@ -128,7 +127,7 @@ VERBS: dict[str, Callable[[PostgresLocks], object]] = {
 }
 
 
-@pytest.mark.sample(3)
+@pytest.mark.cases(ci=3)
 @pytest.mark.alone
 @pytest.mark.parametrize("connected", [True, False])
 @pytest.mark.parametrize("verb", VERBS)
@@ -182,7 +181,6 @@ def test_missing_tables_error_suggests_migrate(settings: Settings) -> None:
     assert any("concord_event, concord_lock" in message.msg for message in messages)
 
 
-@pytest.mark.slow
 def test_store_configured_after_the_first_migrations_gets_its_tables(settings: Settings) -> None:
     quiet = {"database": "bank_a", "verbosity": 0}
     with replaced_database("bank_a"):
@@ -294,7 +292,6 @@ def test_waiters_poll_behind_a_pooler_without_listen(
             held(waiter.result(20)).release()
 
 
-@pytest.mark.slow
 def test_more_threads_than_connections_wait_for_one(settings: Settings) -> None:
     configured(settings, using="default")
     many = 3 * pool.OPEN_MAX
@@ -357,7 +354,6 @@ def test_a_forked_child_does_not_hold_what_its_parent_holds(settings: Settings) 
     grant.release()
 
 
-@pytest.mark.slow
 def test_killed_holder_blocks_only_until_its_lease_expires() -> None:
     with child(holding(STORE, "a", ttl=1)) as pid:
         until(lambda: lock("a").info().holders != ())
@@ -365,7 +361,6 @@ def test_killed_holder_blocks_only_until_its_lease_expires() -> None:
         acquire_when_woken(lock("a"))
 
 
-@pytest.mark.slow
 def test_a_killed_waiter_is_skipped(store: PostgresLocks) -> None:
     holder = held(lock("a").acquire())
     with child(waiting(STORE, "a")) as pid:

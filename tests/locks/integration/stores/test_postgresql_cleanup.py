@@ -27,7 +27,6 @@ def rows_left() -> list[int]:
     return [execute("default", f"SELECT count(*) FROM {table}")[0][0] for table in tables]
 
 
-@pytest.mark.slow
 def test_expiry_and_cancellation_record_events(store: PostgresLocks) -> None:
     store.acquire(make_request("a", ttl_ms=1_000), waiter_ttl_ms=0)
     store.acquire(make_request("a"), waiter_ttl_ms=500)

@@ -29,6 +29,8 @@ from tests.support.locks.store_requests import expect_granted, held, make_reques
 from tests.support.transactions.unfinished import end_holding
 from tests.support.waiting import pass_time, until
 
+pytestmark = pytest.mark.cases(valkey=1)
+
 __all__ = ["own"]
 
 
@@ -95,7 +97,7 @@ def test_retry_recovers_a_grant_whose_reply_was_lost(own: OwnRedis) -> None:
     assert [event.what for _, event in events(own)].count("lock.granted") == 2
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.alone
 @pytest.mark.parametrize("verb", ["acquire", "release", "renew", "info", "force_release"])
 def test_a_frozen_server_is_an_error_within_the_deadline(own: OwnRedis, verb: str) -> None:
@@ -153,7 +155,6 @@ def test_renewal_and_handover_work_while_redis_is_out_of_memory(own: OwnRedis) -
     assert claimed.token > grant.token
 
 
-@pytest.mark.slow
 def test_one_lease_that_cannot_be_renewed_does_not_lose_the_others(own: OwnRedis) -> None:
     grant, spoilt = held(lock("a", ttl=2).acquire()), held(lock("b", ttl=2).acquire())
     (key,) = own.client().keys("*:held:lock:b")
@@ -231,7 +232,6 @@ def test_tokens_increase_after_redis_loses_all_data(own: OwnRedis) -> None:
     assert held(lock("a").acquire()).token > before
 
 
-@pytest.mark.slow
 def test_holder_notices_that_redis_lost_its_lock(own: OwnRedis) -> None:
     grant = held(lock("a", ttl=3).acquire())
     own.client().flushall()
@@ -241,7 +241,6 @@ def test_holder_notices_that_redis_lost_its_lock(own: OwnRedis) -> None:
         grant.ensure_held()
 
 
-@pytest.mark.slow
 def test_leases_are_renewed_over_a_short_outage(own: OwnRedis) -> None:
     grant = held(lock("a", ttl=4).acquire())
     first_end = grant.expires_at
@@ -262,7 +261,6 @@ def test_scripts_are_reloaded_after_a_flush(own: OwnRedis) -> None:
     assert [each is not None for each in renewed] == [True] * 3
 
 
-@pytest.mark.slow
 def test_a_forked_child_does_not_hold_what_its_parent_holds(own: OwnRedis) -> None:
     one = lock("a", ttl=2)
     grant = held(one.acquire())
@@ -307,7 +305,6 @@ def test_store_without_lock_support_is_rejected_before_any_io(settings: Settings
         lock("a", using="broker")
 
 
-@pytest.mark.slow
 def test_process_exits_while_a_generator_still_holds_a_lock(own: OwnRedis) -> None:
     end_holding("a", {"BACKEND": "redis", "LOCATION": own.url})
     held(lock("a").acquire(wait=0)).release()

@@ -69,7 +69,6 @@ async def test_task_confirms_a_handover_without_blocking_the_event_loop(
     await second.arelease()
 
 
-@pytest.mark.slow
 def test_confirmation_counts_even_if_no_thread_read_the_reply(own: OwnRedis) -> None:
     """This simulates a lock body that holds the GIL, so that no other thread runs."""
     listening()
@@ -108,7 +107,6 @@ def bare_wait(name: str) -> Grant:
     )
 
 
-@pytest.mark.slow
 def test_rejected_confirmation_is_renewed_in_time(own: OwnRedis) -> None:
     first = held(lock("a", renew=False).acquire())
     with ThreadPoolExecutor() as pool:
@@ -216,7 +214,6 @@ def test_formerly_contended_names_leave_no_keys(own: OwnRedis) -> None:
     assert own.client().keys("*:contended") == []
 
 
-@pytest.mark.slow
 def test_pause_during_confirmation_does_not_extend_the_lease(
     own: OwnRedis, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -29,7 +29,6 @@ def waits_in_loop(wait: float) -> object:
     return asyncio.run(lock("a", wait=wait).aacquire())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("acquire", [waits, waits_in_loop])
 def test_waiter_survives_a_restart(durable: OwnRedis, acquire: Callable[[float], object]) -> None:
     one = lock("a", ttl=30)
@@ -86,7 +85,6 @@ def test_outage_at_release_does_not_fail_the_block(
     held(lock("a").acquire(wait=10)).release()  # sooner than the lease would expire
 
 
-@pytest.mark.slow
 def test_lock_released_during_outage_is_free_after_reconnect(
     durable: OwnRedis,
 ) -> None:
@@ -99,7 +97,6 @@ def test_lock_released_during_outage_is_free_after_reconnect(
             until(lambda name=name: lock(name).info().holders == (), f"{name} is released")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_async", [False, True])
 def test_partial_multilock_is_released_after_an_outage(durable: OwnRedis, is_async: bool) -> None:
     both = multilock("a", "b", ttl=20, wait=1)
@@ -114,7 +111,6 @@ def test_partial_multilock_is_released_after_an_outage(durable: OwnRedis, is_asy
     held(lock("a").acquire(wait=10)).release()
 
 
-@pytest.mark.slow
 async def test_task_cancelled_on_exit_releases_even_with_a_full_thread_pool(
     own: OwnRedis,
 ) -> None:
@@ -132,7 +128,7 @@ async def test_task_cancelled_on_exit_releases_even_with_a_full_thread_pool(
     held(await lock("a").aacquire(wait=10))
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.alone
 @pytest.mark.parametrize("acquire", [waits, waits_in_loop])
 def test_outage_raises_when_the_wait_ends(
@@ -153,8 +149,8 @@ def test_outage_raises_when_the_wait_ends(
     assert holder.lost is None
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.alone
-@pytest.mark.sample(1)
 @pytest.mark.parametrize("acquire", [waits, waits_in_loop])
 def test_wait_on_a_frozen_store_ends_within_the_grace(
     own: OwnRedis, settings, acquire: Callable[[float], object]
@@ -178,7 +174,6 @@ def test_new_request_during_an_outage_fails_at_once(own: OwnRedis) -> None:
     own.start()
 
 
-@pytest.mark.slow
 def test_unlimited_wait_fails_after_the_maximum_outage(
     own: OwnRedis, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -193,7 +188,6 @@ def test_unlimited_wait_fails_after_the_maximum_outage(
     own.start()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("acquire", [waits, waits_in_loop])
 def test_waiter_notices_that_redis_lost_its_data(
     own: OwnRedis, settings, acquire: Callable[[float], object]

@@ -115,7 +115,7 @@ def test_transaction_of_a_killed_process_is_rolled_back(
             assert before.token < grant.token < before.token + 10**12
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.alone
 @pytest.mark.parametrize(
     "verb",
@@ -144,7 +144,6 @@ def test_call_blocked_by_a_frozen_transaction_raises_within_the_deadline(
     held(lock("a").acquire()).release()
 
 
-@pytest.mark.slow
 def test_killed_holder_blocks_only_until_its_lease_expires() -> None:
     with child(holding(SQLITE, "a", ttl=1)) as pid:
         until(lambda: lock("a").info().holders != ())
@@ -152,7 +151,6 @@ def test_killed_holder_blocks_only_until_its_lease_expires() -> None:
         acquire_when_woken(lock("a"))
 
 
-@pytest.mark.slow
 def test_killed_waiter_is_skipped_and_its_pipe_removed() -> None:
     holder = held(lock("a").acquire())
     with child(waiting(SQLITE, "a")) as pid:
@@ -189,7 +187,6 @@ def test_a_waiter_in_another_process_is_woken_at_once() -> None:
     assert succeeded(pid)
 
 
-@pytest.mark.slow
 def test_waiter_polls_without_notifications(store: SqliteLocks) -> None:
     holder = held(lock("a").acquire())
     with ThreadPoolExecutor(1) as thread:
@@ -222,7 +219,6 @@ def test_a_forked_child_does_not_hold_what_its_parent_holds() -> None:
     grant.release()
 
 
-@pytest.mark.slow
 def test_fork_during_concurrent_calls_leaves_both_processes_working() -> None:
     def work(number: int) -> None:
         for _ in range(20):
@@ -263,7 +259,6 @@ def test_replaced_file_is_reopened(tmp_path: Path) -> None:
     other.release()
 
 
-@pytest.mark.slow
 def test_concurrent_creation_of_the_file_is_not_mistaken_for_a_foreign_file(
     store: SqliteLocks,
 ) -> None:

@@ -15,7 +15,6 @@ __all__ = ["store"]
 pytestmark = pytest.mark.usefixtures("store")
 
 
-@pytest.mark.slow
 def test_unused_locks_leave_only_events(
     store: SqliteLocks, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -90,7 +90,6 @@ def test_a_silent_server_is_noticed_although_requests_are_sent(
                 own.renew([make_request("b")], deadline_ms=100)
 
 
-@pytest.mark.slow
 def test_waiter_keeps_its_position_after_a_disconnect(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
@@ -120,7 +119,6 @@ def test_unreachable_server_raises_within_the_deadline(
         lock("a").info()
 
 
-@pytest.mark.slow
 def test_nonblocking_acquire_with_a_lost_reply_leaves_no_node(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:
@@ -184,7 +182,6 @@ def test_claim_of_another_session_is_not_adopted(
         registry.zookeeper_store("zookeeper").close()
 
 
-@pytest.mark.slow
 def test_release_with_a_lost_reply_can_be_retried(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
@@ -227,7 +224,6 @@ def test_renewal_with_a_lost_reply_is_found_on_retry(
         registry.zookeeper_store("zookeeper").close()
 
 
-@pytest.mark.slow
 def test_retried_force_release_spares_the_next_holder(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
@@ -244,7 +240,6 @@ def test_retried_force_release_spares_the_next_holder(
         registry.zookeeper_store("zookeeper").close()
 
 
-@pytest.mark.slow
 def test_process_exits_while_a_generator_still_holds_a_lock(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:
@@ -253,7 +248,6 @@ def test_process_exits_while_a_generator_still_holds_a_lock(
     held(lock("a").acquire(wait=0)).release()
 
 
-@pytest.mark.slow
 def test_generator_collected_during_a_cache_update_releases_its_lock(
     own: ZooKeeperLocks,
 ) -> None:

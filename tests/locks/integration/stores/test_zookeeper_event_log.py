@@ -60,7 +60,6 @@ def test_every_change_leaves_an_event_and_none_is_missing(own: ZooKeeperLocks) -
     assert own.events(after=found[4].position) == found[5:]
 
 
-@pytest.mark.slow
 def test_positions_have_no_gap_over_the_segments_of_the_log(
     own: ZooKeeperLocks, threads: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -99,7 +98,6 @@ def test_expiry_and_rejected_release_record_events(own: ZooKeeperLocks) -> None:
     assert kinds == ["lock.granted", "lock.expired", "lock.release_refused"]
 
 
-@pytest.mark.slow
 def test_expired_claim_is_removed_without_another_request(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:
@@ -108,7 +106,6 @@ def test_expired_claim_is_removed_without_another_request(
     assert [each.kind for each in own.events()] == ["lock.granted", "lock.expired"]
 
 
-@pytest.mark.slow
 def test_many_names_leave_nothing_behind_but_events(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:
@@ -151,7 +148,6 @@ def test_waiter_reads_only_one_other_claim(own: ZooKeeperLocks) -> None:
     assert sorted(len(watchers) for watchers in watched.values() if watchers) == [1] * 5
 
 
-@pytest.mark.slow
 def test_full_segment_removes_all_results_that_exited_processes_left(
     use, own_zookeeper: OwnZooKeeper, root: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

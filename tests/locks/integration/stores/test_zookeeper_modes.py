@@ -199,7 +199,6 @@ def test_contended_lists_only_locks_with_waiters(store: ZooKeeperLocks, name: st
     assert alone.resource not in found
 
 
-@pytest.mark.slow
 def test_waiter_whose_turn_has_come_is_reported_as_handed(store: ZooKeeperLocks, name: str) -> None:
     holder, waiter = make_request(name), make_request(name)
     for each in (holder, waiter):

@@ -24,7 +24,6 @@ from tests.support.waiting import BEFORE_EXPIRY_S, until
 __all__ = ["own"]
 
 
-@pytest.mark.slow
 def test_lock_of_a_killed_process_is_freed_when_its_session_expires(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:
@@ -43,7 +42,6 @@ def test_lock_of_a_killed_process_is_freed_when_its_session_expires(
     ]
 
 
-@pytest.mark.slow
 def test_a_killed_waiter_is_skipped(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:
@@ -58,7 +56,6 @@ def test_a_killed_waiter_is_skipped(
             waiter.result(BEFORE_EXPIRY_S).release()
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("without_polling")
 def test_clean_exit_frees_locks_at_once(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
@@ -75,7 +72,6 @@ def test_clean_exit_frees_locks_at_once(
             waiter.result(20).release()
 
 
-@pytest.mark.slow
 def test_a_forked_child_does_not_hold_what_its_parent_holds(own: ZooKeeperLocks) -> None:
     one = lock("a", ttl=2)
     grant = held(one.acquire())
@@ -106,7 +102,6 @@ def test_a_forked_child_has_a_session_of_its_own(own: ZooKeeperLocks) -> None:
     assert client_of().connected
 
 
-@pytest.mark.slow
 def test_waiter_rejoins_after_its_session_expires(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:

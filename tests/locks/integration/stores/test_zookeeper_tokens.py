@@ -2,8 +2,6 @@
 
 from collections.abc import Callable
 
-import pytest
-
 from coordination import lock
 from coordination.connections.zookeeper.store import ZooKeeperStore
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
@@ -23,7 +21,6 @@ from tests.support.waiting import until
 __all__ = ["own"]
 
 
-@pytest.mark.slow
 def test_claims_and_rising_tokens_outlive_a_restart(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
@@ -39,7 +36,6 @@ def test_claims_and_rising_tokens_outlive_a_restart(
     assert held(lock("a", wait=5).acquire()).token > grant.token
 
 
-@pytest.mark.slow
 def test_claim_outlives_a_handshake_that_gets_no_reply(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
@@ -55,7 +51,6 @@ def test_claim_outlives_a_handshake_that_gets_no_reply(
         assert held(lock("a", wait=5).acquire()).token > grant.token
 
 
-@pytest.mark.slow
 def test_tokens_increase_after_zookeeper_loses_all_data(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:

@@ -51,7 +51,6 @@ def sending(store: ZooKeeperLocks, count: int) -> Iterator[None]:
     assert client_of()._connection._xid - before == count
 
 
-@pytest.mark.slow
 def test_handover_needs_only_the_waiters_write(store: ZooKeeperLocks) -> None:
     holder, first = queued(store, 2)
     with sending(store, 3):  # read the queue, add the claim, and watch the claim ahead
@@ -141,7 +140,6 @@ def test_heartbeat_wakes_a_waiter_whose_node_another_process_wrote(
     assert not store.heartbeat(ids, waiter_ttl_ms=4 * TTL_MS)[0].to_wake
 
 
-@pytest.mark.slow
 def test_heartbeat_drops_a_stalled_waiter_whose_turn_has_come(store: ZooKeeperLocks) -> None:
     holder, _stalled, waiter = queued(store, 3)
     store.release(holder)
@@ -159,7 +157,7 @@ def test_party_joins_a_barrier_without_reading_the_other_parties(store: ZooKeepe
         queued(store, 1, **party)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("kind", "mode"),
     [

@@ -16,8 +16,6 @@ from coordination.queues.stores.option_resolution import options_in_code
 from tests.support.databases import ALIASES
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def restart(using, name, monkeypatch):
@@ -49,7 +47,6 @@ def configure(settings, **queues):
     settings.COORDINATION = settings.COORDINATION | {"QUEUES": queues}
 
 
-@pytest.mark.core(1)
 def test_consumer_applies_its_options_to_a_publishers_queue(made, using, name, restart):
     made(max_attempts=7).publish("x")
     failed = f"{name}-failed"
@@ -71,7 +68,6 @@ def test_consumer_applies_its_options_to_a_publishers_queue(made, using, name, r
     assert made().redrive() == 1
 
 
-@pytest.mark.core(1)
 def test_options_are_changed_removed_and_rolled_back(made, deploy):
     first = {"max_attempts": 2, "dead_letter": None}
     for options in (first, {"max_attempts": 3}, {}, first):
@@ -93,6 +89,7 @@ def test_outbox_row_survives_a_deploy(made, deploy):
     assert made().stats().ready == 1
 
 
+@pytest.mark.cases(ci=1)
 def test_running_consumer_only_restores_lost_options(q, using, deploy, restart):
     def continue_old_consumer():
         restart()
@@ -120,7 +117,6 @@ def test_publishers_obey_the_consumers_max_length(q, deploy):
     q.publish("y")
 
 
-@pytest.mark.core(1)
 def test_only_unset_options_follow_the_settings(made, settings):
     made().publish("x")
     made(visibility=30).publish("y")
@@ -132,6 +128,7 @@ def test_only_unset_options_follow_the_settings(made, settings):
     assert made(visibility=30).redeclare(visibility=None).visibility_ms == 9_000
 
 
+@pytest.mark.cases(ci=1)
 def test_redeclared_value_applies_unless_the_code_names_the_option(made, deploy):
     deploy(max_attempts=2)
     made().redeclare(max_attempts=8)  # as after the consumer was deleted
@@ -142,13 +139,14 @@ def test_redeclared_value_applies_unless_the_code_names_the_option(made, deploy)
     assert made().declared.max_attempts == 8
 
 
-@pytest.mark.sample(1, of="using")
+@pytest.mark.cases(ci=1, of="using")
 def test_default_cap_does_not_shorten_a_chosen_backoff(q, deploy):
     deploy(backoff=3600)
     (retry,) = acknowledgements.for_nack(q.declared, ["1.x"], delay=None, error="")
     assert 1_800_000 <= retry.delay_ms <= 3_600_000
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     "options",
     [{"max_attempts": 0}, {"max_atempts": 1}, {"backoff": -1}, {"backoff": 9, "backoff_max": 8}],

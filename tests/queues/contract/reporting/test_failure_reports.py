@@ -49,10 +49,8 @@ def fail_in_hook(message):
     transaction.on_commit(fail)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @on_redis
-@pytest.mark.slow
-@pytest.mark.core(1)
 @pytest.mark.parametrize(
     "handler", [fail, reject_while_handling, nack_and_fail, ack_and_fail, fail_in_hook]
 )
@@ -89,8 +87,7 @@ def stalls(cause=Cause.QUEUE_STALLED):
     return [problem for problem in problems if problem.cause is cause]
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_health_names_a_message_that_keeps_being_postponed(q, monkeypatch, caplog):
     monkeypatch.setattr(stall_rules, "STALL_S", 0)
     monkeypatch.setattr(stall_reports, "POLL_S", 0.05)
@@ -118,8 +115,7 @@ def test_health_names_a_message_that_keeps_being_postponed(q, monkeypatch, caplo
     assert logged_errors(caplog) == []
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_health_names_a_queue_whose_messages_cannot_start(made, monkeypatch, caplog):
     monkeypatch.setattr(stall_rules, "STALL_S", 0.2)
     monkeypatch.setattr(stall_reports, "POLL_S", 0.05)
@@ -145,8 +141,7 @@ def test_health_names_a_queue_whose_messages_cannot_start(made, monkeypatch, cap
     assert caplog.text.count("will be retried") == 1
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_expired_lease_of_the_last_attempt_is_one_error(made, caplog):
     q = made(max_attempts=1, visibility=0.3)
     message_id = q.publish("x")

@@ -19,8 +19,6 @@ from tests.support.queues.consumption import balanced
 from tests.support.queues.handlers import LOG
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(autouse=True)
 def _own(own_redis: OwnRedis, settings: Settings) -> None:
@@ -45,7 +43,6 @@ def consumer(own: OwnRedis, log: Path, *arguments: str) -> Iterator[subprocess.P
         process.communicate()
 
 
-@pytest.mark.core
 def test_sigterm_finishes_running_handlers(own_redis: OwnRedis, tmp_path: Path) -> None:
     q, log = queue("a"), tmp_path / "log"
     log.touch()

@@ -37,7 +37,6 @@ def test_run_in_event_loop_is_rejected(q: Queue) -> None:
         asyncio.run(begin())
 
 
-@pytest.mark.slow
 def test_child_forked_by_handler_exits_normally(q: Queue) -> None:
     codes: list[int | None] = []
 
@@ -53,7 +52,6 @@ def test_child_forked_by_handler_exits_normally(q: Queue) -> None:
     assert codes == [0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fails", [False, True])
 def test_child_returning_from_handler_settles_nothing(q: Queue, fails: bool) -> None:
     codes: list[int] = []
@@ -74,7 +72,6 @@ def test_child_returning_from_handler_settles_nothing(q: Queue, fails: bool) -> 
     assert q.stats().dead == 0
 
 
-@pytest.mark.slow
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_handler_leaving_atomic_open_fails_only_its_own_message(
     q: Queue,
@@ -92,7 +89,6 @@ def test_handler_leaving_atomic_open_fails_only_its_own_message(
     assert "atomic()" in one(queue(f"{q.name}.dlq")).error
 
 
-@pytest.mark.slow
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_handler_leaving_copy_open_fails_only_its_own_message(q: Queue) -> None:
     kept = []  # keep a reference, or garbage collection would end the COPY
@@ -110,7 +106,6 @@ def test_handler_leaving_copy_open_fails_only_its_own_message(q: Queue) -> None:
     assert "copy()" in one(queue(f"{q.name}.dlq")).error
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("commits", [False, True])
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_handler_disabling_autocommit_without_commit_fails(q: Queue, commits: bool) -> None:
@@ -132,7 +127,6 @@ def test_handler_disabling_autocommit_without_commit_fails(q: Queue, commits: bo
     assert all("autocommit" in each for each in errors)
 
 
-@pytest.mark.slow
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_obsolete_connection_is_closed_between_the_messages_of_a_batch(q: Queue) -> None:
     q.redeclare(max_attempts=2)  # last attempts are not batched
@@ -150,7 +144,6 @@ def test_obsolete_connection_is_closed_between_the_messages_of_a_batch(q: Queue)
     assert was_closed == [True] * 40
 
 
-@pytest.mark.slow
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_connection_is_kept_at_the_default_age_and_replaced_once_the_server_ends_it(
     q: Queue, monkeypatch: pytest.MonkeyPatch

@@ -55,8 +55,7 @@ def age(what: str, by: str) -> None:
     )
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 def test_verdict_holds_after_hundreds_of_postponements(any_store: str) -> None:
     q = queue("later", max_attempts=1)
     q.publish_many(range(10))
@@ -253,7 +252,6 @@ def test_killed_observer_checks_each_event_exactly_once(
     assert not Violation.objects.exists()
 
 
-@pytest.mark.slow
 def test_observe_command_samples_projects_audits_and_stops(
     own: OwnRedis, process_environment: dict[str, str]
 ) -> None:

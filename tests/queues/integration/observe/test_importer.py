@@ -58,7 +58,6 @@ def copied() -> list[tuple[int, int]]:
     )
 
 
-@pytest.mark.slow
 def test_thousand_events_are_imported_once_and_projected(own: OwnRedis) -> None:
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(lambda number: use(f"n{number}", 20), range(20)))
@@ -73,7 +72,6 @@ def test_thousand_events_are_imported_once_and_projected(own: OwnRedis) -> None:
     assert QueueRecord.objects.filter(name="n3").get().events == 61
 
 
-@pytest.mark.slow
 def test_concurrent_importers_copy_each_event_once(own: OwnRedis) -> None:
     with stepping(an_importer, an_observer):
         with ThreadPoolExecutor(2) as users:
@@ -171,7 +169,6 @@ def test_unreadable_events_do_not_stop_the_importer(own: OwnRedis) -> None:
     assert eras()[-1] == 3
 
 
-@pytest.mark.slow
 def test_import_resumes_after_store_outages(own: OwnRedis) -> None:
     stop = threading.Event()
     importer, observer = an_importer(), an_observer()

@@ -51,6 +51,7 @@ def test_multi_step_operation_is_counted_whole(any_store: str) -> None:
     assert [each.done for each in found.related.sweeps] == [2 * STEP_SIZE + 5]
 
 
+@pytest.mark.cases(ci=1)
 def test_single_message_actions_appear_in_its_history(any_store: str) -> None:
     q = queue("a", max_attempts=1)
     ids = q.publish_many(range(3))

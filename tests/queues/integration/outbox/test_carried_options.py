@@ -22,7 +22,6 @@ def through_transaction(target):
 
 
 pytestmark = [
-    pytest.mark.core,
     pytest.mark.django_db(transaction=True, databases=ALIASES),
     pytest.mark.parametrize("publish", [through_outbox, through_transaction]),
 ]

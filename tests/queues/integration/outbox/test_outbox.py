@@ -52,6 +52,7 @@ def q() -> Queue:
     return queue(f"test:{secrets.token_hex(4)}", using="redis")
 
 
+@pytest.mark.cases(quick=1)
 @pytest.mark.parametrize("using", ["default", "bank_a"])
 def test_message_is_published_on_commit(own: OwnRedis, q: Queue, using: str) -> None:
     with transaction.atomic(using=using):
@@ -263,7 +264,6 @@ def test_batches_spanning_groups_do_not_block_each_other(own: OwnRedis, q: Queue
     assert [each.body for each in drained(q)] == [0, 0, 1, 1]
 
 
-@pytest.mark.slow
 def test_unreachable_store_does_not_block_other_stores(
     own: OwnRedis, q: Queue, settings: Settings
 ) -> None:
@@ -280,7 +280,6 @@ def test_unreachable_store_does_not_block_other_stores(
     assert OutboxMessage.objects.filter(attempts__gt=0).count() == 1
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("long_backoff")
 def test_frozen_store_delays_only_the_first_commit(own: OwnRedis, q: Queue) -> None:
     q.publish("before")
@@ -297,7 +296,6 @@ def test_frozen_store_delays_only_the_first_commit(own: OwnRedis, q: Queue) -> N
     assert rows() == []
 
 
-@pytest.mark.slow
 def test_blocked_database_does_not_delay_the_outbox_of_another(
     own: OwnRedis, q: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -321,7 +319,6 @@ def test_lost_connection_is_reported_as_not_applied(own: OwnRedis, q: Queue) -> 
         transaction.set_rollback(True)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("long_backoff")
 def test_paused_queue_does_not_block_other_queues(own: OwnRedis, q: Queue) -> None:
     paused = queue(f"{q.name}:paused", using="redis")

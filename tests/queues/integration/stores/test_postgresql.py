@@ -202,7 +202,7 @@ def test_purge_and_redrive_with_lost_replies_are_applied_once(proxy: PostgresPro
     balanced(queue("a.dlq"))
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.alone
 @pytest.mark.parametrize("verb", ["publish", "reserve", "ack", "nack", "extend", "stats", "joined"])
 def test_frozen_server_raises_within_the_deadline(
@@ -292,7 +292,6 @@ def _deadlocks() -> int:
     return int(number)
 
 
-@pytest.mark.slow
 def test_reserve_uses_primary_key_without_statistics() -> None:
     q = warm("a")
     execute(

@@ -74,7 +74,6 @@ def test_duplicates_of_a_committed_message_do_not_wait_for_each_other():
     in_threads(2, request)
 
 
-@pytest.mark.slow
 def test_racing_transactions_stop_exactly_at_the_limit():
     queues = [warm(name, max_length=37) for name in "ab"]
 
@@ -132,7 +131,6 @@ def test_rejected_message_does_not_use_up_its_dedup_id():
     assert [message.body for message in drained(q)] == [3]
 
 
-@pytest.mark.slow
 def test_move_takes_only_the_unclaimed_capacity(connect, settings):
     configured(settings, using="default", deadline_s=2)
     target = warm("b", max_length=5)
@@ -147,7 +145,6 @@ def test_move_takes_only_the_unclaimed_capacity(connect, settings):
     balanced(target)
 
 
-@pytest.mark.slow
 def test_many_publishes_in_one_transaction_take_few_locks(connect):
     warm("a")
     session = connect()

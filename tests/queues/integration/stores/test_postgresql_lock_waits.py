@@ -39,7 +39,6 @@ def refused(q: Queue, message: Message) -> StoreUnavailable:
         return pool.submit(work).result(20)
 
 
-@pytest.mark.core
 def test_publisher_blocked_by_uncommitted_dedup_id_fails_and_publishes_nothing() -> None:
     q = queue("a")
     q.publish("warm")

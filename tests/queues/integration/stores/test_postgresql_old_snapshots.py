@@ -58,7 +58,6 @@ def entries_read(session, action):
     return {index: after[index] - before[index] for index in after}
 
 
-@pytest.mark.slow
 def test_new_session_reads_no_more_after_many_messages(connect):
     warm("a")
     publish(connect(), "a", [0])  # This transaction stays open.
@@ -143,7 +142,6 @@ def test_checkpoint_from_another_server_is_ignored():
     balanced(q)
 
 
-@pytest.mark.slow
 def test_merge_of_more_rows_than_its_limit_loses_none():
     q = warm("a")
     many = "FROM concord_queue, generate_series(1, 10500) WHERE name = 'a'"
@@ -157,7 +155,6 @@ def test_merge_of_more_rows_than_its_limit_loses_none():
     balanced(q)
 
 
-@pytest.mark.slow
 def test_random_commits_rollbacks_retries_and_merges_skip_no_message(connect):
     q = warm("a", max_attempts=1_000)
     chance = random.Random(1)

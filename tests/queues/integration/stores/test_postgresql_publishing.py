@@ -121,7 +121,6 @@ def test_short_function_records_the_same_event_as_the_general_one(statements, pr
     assert short == (kind, general | {"op": short_id, "ids": [short_id]})
 
 
-@pytest.mark.core
 def test_short_and_general_functions_count_each_message_once_in_one_transaction():
     q = warm("a")
     with transaction.atomic():

@@ -160,7 +160,6 @@ def test_many_spans_of_an_earlier_release_are_replaced_by_whole_lanes():
     assert one(q).body == 1
 
 
-@pytest.mark.slow
 def test_reserve_reads_no_more_after_a_larger_transaction():
     warm("a")
     costs = []
@@ -171,7 +170,6 @@ def test_reserve_reads_no_more_after_a_larger_transaction():
     assert costs[1] < 1.2 * costs[0]
 
 
-@pytest.mark.slow
 def test_rows_of_a_large_transaction_are_merged_without_a_consumer(monkeypatch):
     monkeypatch.setattr(repair, "MERGE_S", DEADLINE_S)
     q = queue("a")

@@ -39,6 +39,8 @@ from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import drained, one
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(oldest=1, newest="all")
+
 DEADLINE_S = 1.0
 QUEUE = "concord.queue."
 
@@ -139,8 +141,7 @@ def test_requeueing_while_a_consumer_starts_cancels_it(q, monkeypatch):
     until(lambda: store.run(count_consumers, role=ConnectionRole.CONSUME) == 0)
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("trouble", ["connections closed", "restart"])
 def test_confirmed_messages_survive_connection_loss(q: Queue, node: Node, trouble: str) -> None:
     done: Counter[int] = Counter()
@@ -296,7 +297,6 @@ def test_endless_retries_do_not_reach_the_delivery_limit(
     assert endless.stats().held == 0
 
 
-@pytest.mark.slow
 def test_full_queue_rejects_and_full_dead_letter_queue_loses_nothing(
     q: Queue, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -350,7 +350,6 @@ def test_publisher_recreates_a_deleted_queue(q: Queue, node: Node) -> None:
     assert one(q).body == "z"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_busy", [False, True])
 def test_consumer_goes_on_when_its_queue_is_deleted_and_at_once_declared_again(
     q: Queue, node: Node, is_busy: bool

@@ -1,7 +1,11 @@
 """How much one `reserve` call returns from RabbitMQ."""
 
+import pytest
+
 from coordination.queues.api import Delivery, Queue
 from coordination.queues.core.types import BATCH_BYTES_MAX
+
+pytestmark = pytest.mark.cases(newest="all")
 
 
 def test_reserve_respects_the_byte_limit(q: Queue) -> None:

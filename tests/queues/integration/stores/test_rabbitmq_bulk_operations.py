@@ -8,8 +8,9 @@ from tests.support.connections.rabbitmq_node import Node
 from tests.support.queues.consumption import drained, one
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(newest="all")
 
-@pytest.mark.slow
+
 def test_purge_and_redrive_skip_leased_messages_after_connection_loss(q: Queue, node: Node) -> None:
     letters = queue(f"{q.name}.dlq", using="rabbitmq")
     q.publish_many(["in hand", "dead", "dead, too", "ready"])

@@ -17,6 +17,8 @@ from coordination.queues.stores.rabbitmq.delivery_state import (
 from coordination.queues.stores.rabbitmq.redis_delivery_state import RedisDeliveryState, record_key
 from tests.support.waiting import pass_time, until
 
+pytestmark = pytest.mark.cases(newest="all")
+
 DAY_MS = 86_400_000
 LEASE_MS = 30_000
 

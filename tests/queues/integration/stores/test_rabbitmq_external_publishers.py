@@ -14,6 +14,8 @@ from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import one
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.cases(newest="all")
+
 
 def put(node: Node, q: Queue, body: str | bytes, **properties: Any) -> None:
     """Publish directly to the broker, as another program would."""
@@ -87,7 +89,6 @@ def test_deeply_nested_headers_do_not_block_the_queue(q, node):
     assert q.reserve(wait=0.2) == []
 
 
-@pytest.mark.slow
 def test_poison_message_without_id_is_eventually_dead_lettered(q: Queue, node: Node) -> None:
     brief = queue(f"{q.name}:brief", using="rabbitmq", visibility=0.1, max_attempts=2)
     assert brief.stats().held == 0

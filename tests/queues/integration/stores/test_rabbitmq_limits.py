@@ -13,7 +13,7 @@ from tests.support.databases import ALIASES
 from tests.support.queues.consumption import drained
 from tests.support.queues.outbox import committed_and_killed, make_due, rows
 
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.alone, pytest.mark.cases(newest="all")]
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from tests.support.queues.consumption import drained, one
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.cases(newest="all")
 
 
 @pytest.fixture
@@ -175,6 +175,7 @@ def test_idle_consumer_requeues_prefetched_messages(
     q.ack(taken)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("moment", ["before", "after"])
 def test_delayed_retry_survives_a_killed_process(q: Queue, moment: str, tmp_path: Path) -> None:
     """The process dies before it publishes the delayed copy, or before it acks the original."""
@@ -199,6 +200,7 @@ def test_delayed_retry_survives_a_killed_process(q: Queue, moment: str, tmp_path
     assert q.stats().held == 0
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("max_attempts", [1, 5])
 def test_message_published_twice_is_processed_once(q: Queue, max_attempts: int) -> None:
     q = queue(f"{q.name}:twice", using="rabbitmq", max_attempts=max_attempts)

@@ -25,6 +25,8 @@ from tests.support.deadlines import SHORT_S, within
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.waiting import pass_time, until
 
+pytestmark = pytest.mark.cases(valkey=1)
+
 
 @pytest.fixture
 def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
@@ -117,7 +119,7 @@ def test_purge_and_redrive_with_lost_replies_are_applied_once(losing: LosingProx
     balanced(queue("a.dlq"))
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=2)
 @pytest.mark.alone
 @pytest.mark.parametrize("verb", ["publish", "reserve", "ack", "nack", "extend", "stats", "peek"])
 def test_frozen_server_raises_within_the_deadline(
@@ -283,7 +285,6 @@ async def test_async_call_to_frozen_server_raises_within_the_deadline(own: OwnRe
     balanced(q)
 
 
-@pytest.mark.slow
 def test_consumer_survives_restart_and_acks_afterwards(
     own: OwnRedis, threads: ThreadPoolExecutor
 ) -> None:
@@ -318,7 +319,6 @@ def test_consumer_survives_restart_and_acks_afterwards(
     balanced(q)
 
 
-@pytest.mark.slow
 def test_consumer_started_during_outage_renews_leases(
     own: OwnRedis, threads: ThreadPoolExecutor
 ) -> None:

@@ -4,8 +4,6 @@ import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import pytest
-
 from coordination import Message, queue
 from coordination.queues.api import Queue
 from tests.support.connections.own_redis import OwnRedis
@@ -79,7 +77,6 @@ def test_redrive_examines_other_queues_dead_letters_once(own: OwnRedis) -> None:
         balanced(each)
 
 
-@pytest.mark.slow
 def test_moved_group_keeps_order_while_being_consumed(own: OwnRedis) -> None:
     q, to = queue("a"), queue("b")
     assert to.declared.max_length is None

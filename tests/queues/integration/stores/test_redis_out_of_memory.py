@@ -30,7 +30,7 @@ OF_ALL_KINDS = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("batch", [range(6), OF_ALL_KINDS], ids=["plain", "of all kinds"])
 @pytest.mark.parametrize("attempts", [3, 1], ids=["comes again", "dies"])
 def test_queue_can_be_drained_at_maxmemory(

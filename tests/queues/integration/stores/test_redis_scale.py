@@ -3,8 +3,6 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
-
 from coordination import queue
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.queues.consumption import balanced, one
@@ -14,7 +12,6 @@ EVENTS_KEPT = 20_000
 WAITING = 30
 
 
-@pytest.mark.slow
 def test_messages_outlive_their_trimmed_events(own: OwnRedis) -> None:
     q = queue("a")
     ids: list[str] = []

@@ -84,7 +84,7 @@ def test_counts_follow_every_change(q: Queue) -> None:
         check_stats(q)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("private_database")
 def test_migration_counts_existing_messages_and_can_be_repeated(q: Queue) -> None:
     def migrate(*steps: Callable[..., None]) -> None:
@@ -106,7 +106,6 @@ def test_migration_counts_existing_messages_and_can_be_repeated(q: Queue) -> Non
 
 
 @only_postgresql
-@pytest.mark.slow
 @pytest.mark.usefixtures("private_database")
 def test_migration_lets_calls_pass_while_it_waits_for_an_open_publisher(q: Queue) -> None:
     def migrate() -> None:
@@ -254,7 +253,6 @@ def test_truncating_the_messages_resets_the_counts(q: Queue) -> None:
     assert q.stats().held == 0
 
 
-@pytest.mark.core
 def test_counts_that_differ_from_the_messages_are_repaired(q: Queue) -> None:
     q.publish_many(OF_ALL_KINDS)
     one(q)

@@ -208,7 +208,7 @@ def test_lookups_use_their_indexes(
     assert found_by in "\n".join(detail for *_, detail in plan)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("commits", [False, True])
 def test_message_is_settled_if_handler_leaves_autocommit_off(q: Queue, commits: bool) -> None:
     attempts: list[int] = []

@@ -292,7 +292,6 @@ def test_every_action_has_a_permission():
     assert set(ACTION_PERMISSIONS) == set(Action)
 
 
-@pytest.mark.slow
 def test_every_route_that_accepts_a_post_is_in_the_table(rows):
     client, accepting = client_with("view_dashboard"), set()
     for pattern in urls.urlpatterns:
@@ -317,14 +316,13 @@ def test_every_admin_action_is_in_the_table_and_no_row_can_be_edited(rf):
     assert found == set(ADMIN_ACTIONS)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("group", GROUPS)
 def test_group(rows, group):
     check_every_action(client_with(group), rows, allowed=allowed_for(group))
 
 
-@pytest.mark.slow
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("codename", NAMED)
 def test_named_permission(rows, codename):
     check_every_action(client_with(codename, "view_dashboard"), rows, allowed=allowed_for(codename))
@@ -334,12 +332,10 @@ def test_user_without_permissions(rows):
     check_every_action(client_with(), rows, allowed=())
 
 
-@pytest.mark.slow
 def test_actions_also_need_the_permission_to_view(rows):
     check_every_action(client_with(*NAMED), rows, allowed=())
 
 
-@pytest.mark.slow
 def test_anonymous_user_is_sent_to_the_login_page(rows):
     for name, _entry_point, _action, url, data in requests(rows):
         assert "/login/?next=" in Client().post(url, data)["Location"], name
@@ -347,7 +343,6 @@ def test_anonymous_user_is_sent_to_the_login_page(rows):
     assert not AuditEntry.objects.exists()
 
 
-@pytest.mark.slow
 def test_read_only_refuses_a_superuser(rows, settings):
     settings.COORDINATION = settings.COORDINATION | {"READ_ONLY": True}
     root = User.objects.create(username="ada", is_staff=True, is_superuser=True)

@@ -59,7 +59,6 @@ def test_a_setting_leaves_the_projects_groups_alone(settings):
     assert Permission.objects.filter(codename="view_dashboard").exists()
 
 
-@pytest.mark.slow
 def test_permissions_are_created_in_bulk(django_assert_max_num_queries):
     migrate()
     Permission.objects.all().delete()
@@ -70,7 +69,6 @@ def test_permissions_are_created_in_bulk(django_assert_max_num_queries):
     assert Permission.objects.count() == len(PERMISSIONS)
 
 
-@pytest.mark.slow
 def test_migrate_keeps_an_administrators_edits_and_a_projects_own_group():
     Group.objects.create(name="concord_resolver")
     migrate()
@@ -94,7 +92,7 @@ def test_nothing_is_created_without_auth_or_in_a_database_without_its_tables():
     assert groups() == {}
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("group", ["concord_viewer", "concord_auditor"])
 def test_group_opens_the_pages_and_only_auditors_open_the_audit_log(group):
     migrate()
@@ -108,7 +106,6 @@ def test_group_opens_the_pages_and_only_auditors_open_the_audit_log(group):
     assert ('href="/interventions/"' in client.get("/").text) == is_auditor
 
 
-@pytest.mark.slow
 def test_permissions_work_when_another_backend_grants_them(settings):
     settings.AUTHENTICATION_BACKENDS = [
         *settings.AUTHENTICATION_BACKENDS,

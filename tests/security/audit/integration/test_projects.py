@@ -46,20 +46,17 @@ assert (AuditEntry.objects.count(), verify().problems) == (2, ())
 """
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("migrated")
 def test_run_without_a_test_database_leaves_the_development_log_alone(project):
     project.python("-c", SETUP + IN_TESTS)
 
 
-@pytest.mark.slow
 def test_tenants_share_one_log(project):
     project.use_tenants()
 
     project.python("-c", SETUP + IN_TENANT)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("migrated")
 def test_log_needs_a_key_and_survives_a_dump(project):
     done = project.python("-c", SETUP + DUMP)
@@ -67,7 +64,6 @@ def test_log_needs_a_key_and_survives_a_dump(project):
     assert "needs SECRET_KEY" in done.stderr
 
 
-@pytest.mark.slow
 def test_project_without_postgresql_logs_the_action_instead(project):
     project.settings["DATABASES"]["default"] = {
         "ENGINE": "django.db.backends.sqlite3",

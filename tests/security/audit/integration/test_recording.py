@@ -69,7 +69,6 @@ def test_error_is_recorded_and_raised(error, status, text):
     assert [(each.status, each.error) for each in outcomes()] == [(status, text)]
 
 
-@pytest.mark.slow
 def test_killed_process_leaves_an_intent_without_a_result(process_environment):
     done = subprocess.run([sys.executable, "-c", KILLED], env=process_environment, check=False)
 

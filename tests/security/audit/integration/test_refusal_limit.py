@@ -13,7 +13,6 @@ from tests.support.dashboard.users import make_user, signed_in
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-@pytest.mark.slow
 def test_each_users_refusals_are_limited_but_not_their_actions(monkeypatch, caplog):
     monkeypatch.setattr("coordination.security.audit.repository.REFUSALS_MAX", 3)
     for name in ("mallory", "trudy"):

@@ -21,7 +21,7 @@ from tests.support.dashboard.users import make_user, signed_in
 from tests.support.databases import ALIASES
 from tests.support.shop.fixtures import row
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 REASON = "the nightly import went wrong"
 
 
@@ -56,7 +56,6 @@ def rejected_write(shop, settings):
     caches["stock"].tiers.close()
 
 
-@pytest.mark.core
 def test_flush_reports_a_rejected_write(client, rejected_write):
     level, text = shown(in_admin(client, "cacherecord", "flush", "stock"))
 

@@ -54,7 +54,7 @@ def test_database_refuses_changes(sql):
     assert (verify().entries, problems()) == (6, [])
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("number", ROWS)
 def test_change_of_any_column_is_named(number):
     tamper(f"CREATE TEMP TABLE original AS SELECT * FROM {TABLE}")
@@ -153,7 +153,6 @@ def test_keys_rotate_from_secret_key_to_audit_keys(settings):
     assert AuditEntry.objects.get(number=10).key_id == "new"
 
 
-@pytest.mark.slow
 def test_concurrent_writers_leave_no_gaps(monkeypatch):
     monkeypatch.setattr(repository, "DEADLINE_MS", 60_000)
 
@@ -162,7 +161,6 @@ def test_concurrent_writers_leave_no_gaps(monkeypatch):
     assert (verify().entries, problems()) == (126, [])
 
 
-@pytest.mark.slow
 def test_log_longer_than_one_page_is_read_completely():
     for _ in range(repository.PAGE_ENTRIES // 2):
         append()

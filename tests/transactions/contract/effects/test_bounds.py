@@ -12,7 +12,6 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 REFUSALS = (BoundExceeded, QueueFull)
 
 
-@pytest.mark.core
 def test_branch_without_capacity_votes_no_with_the_reason(bounded: Effect) -> None:
     bounded.do()
     work = bounded.work()

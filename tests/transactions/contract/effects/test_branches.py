@@ -9,7 +9,6 @@ from tests.support.transactions.effects import Effect, finish, late, prepare, pr
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
-@pytest.mark.core
 def test_effect_is_visible_only_after_the_commit(effect: Effect) -> None:
     work = prepared(effect.work(units=3))
     before = effect.seen()

@@ -64,7 +64,7 @@ class Model:
         return answer.status
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_long_history_of_holds_and_changes_matches_the_model(added: Added) -> None:
     seed = random.randrange(10**6)
     print(f"seed {seed}")

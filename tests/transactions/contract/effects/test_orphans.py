@@ -51,6 +51,7 @@ def test_hold_is_listed_until_its_branch_finishes(far: Effect) -> None:
     assert held_by(work) == []
 
 
+@pytest.mark.cases(ci=1)
 def test_hold_without_a_row_stays_until_an_operator_releases_it(
     far: Effect, capsys: pytest.CaptureFixture[str]
 ) -> None:

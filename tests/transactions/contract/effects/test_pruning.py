@@ -20,8 +20,7 @@ def refuse(ctx: Context) -> None:
     ctx.vote_no("asked to refuse")
 
 
-@pytest.mark.core(1)
-@pytest.mark.sample(6)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("outcome", ["committed", "aborted"])
 def test_message_for_a_pruned_transaction_neither_adds_nor_publishes(
     effect: Effect, outcome: str

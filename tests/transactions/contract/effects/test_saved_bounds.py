@@ -8,7 +8,7 @@ from coordination.transactions.core.types import Outcome
 from tests.support.databases import ALIASES
 from tests.support.transactions.effects import COUNTERS_HELD, Effect, effect_of, finish, prepared
 
-pytestmark = [pytest.mark.core, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
 @pytest.fixture(params=[*COUNTERS_HELD, "counter-database"])

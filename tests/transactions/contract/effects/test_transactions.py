@@ -47,7 +47,7 @@ def test_an_exception_in_the_block_sends_nothing(effect: Effect) -> None:
     assert effect.seen() == 0
 
 
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 def test_no_vote_discards_the_effects(effect: Effect) -> None:
     with (
         pytest.raises(TransactionAborted, match="asked to refuse"),
@@ -161,7 +161,6 @@ def test_one_branch_per_queue_and_counter_sorted_by_name(
     queue("zz", using="redis").ack(taken)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("last", [True, False])
 def test_commit_wakes_a_postgresql_consumer(
     postgresql_queues: str, transactional_db: None, last: bool

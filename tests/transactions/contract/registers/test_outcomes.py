@@ -27,6 +27,7 @@ from tests.support.transactions.registers import (
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
+@pytest.mark.cases(quick="all")
 def test_all_yes_votes_commit(place: dict[str, Any]) -> None:
     with distributed_transaction("move", **place) as tx:
         tx.enlist("test.a.add", cents=-10)

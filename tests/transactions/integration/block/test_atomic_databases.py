@@ -51,7 +51,10 @@ from tests.support.transactions.ledger import amount, execute
 from tests.support.waiting import until
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest="all"),
+]
 
 BOTH = ("default", "bank_a")
 on_each_alias = pytest.mark.parametrize("using", BOTH)
@@ -62,6 +65,7 @@ def _listed(four_ledgers, settings):
     list_databases(settings, *BOTH)
 
 
+@pytest.mark.cases(ci=1)
 @on_each_pair
 def test_atomic_commits_all_and_then_runs_the_hooks(pair, settings):
     list_databases(settings, *pair)

@@ -32,7 +32,10 @@ from tests.support.transactions.ledger import amount, execute, sweep_prepared
 from tests.support.waiting import pass_time, until
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest=1, newest="all"),
+]
 
 BOTH = ("default", "bank_a")
 
@@ -151,6 +154,7 @@ def test_block_may_change_its_transactions_settings(setting):
 
 
 @pytest.mark.guarantee(name="atomic-commit")
+@pytest.mark.cases(quick="all")
 @pytest.mark.parametrize(
     ("default", "in_block", "expected"),
     [("off", "off", "on"), ("remote_apply", "off", "remote_apply"), ("off", "local", "local")],
@@ -306,7 +310,6 @@ def test_deadline_aborts(wait):
     assert visible(*BOTH) == [100, 100]
 
 
-@pytest.mark.slow
 def test_server_frees_the_rows_of_a_caller_that_is_stuck_past_its_deadline():
     lock_row = partial(execute, "bank_a", "SELECT id FROM ledger FOR UPDATE SKIP LOCKED")
     with pytest.raises(TransactionAborted), distributed_atomic(*BOTH, deadline=0.5):
@@ -314,7 +317,6 @@ def test_server_frees_the_rows_of_a_caller_that_is_stuck_past_its_deadline():
         until(lambda: elsewhere(lock_row))
 
 
-@pytest.mark.slow
 def test_default_deadline_does_not_limit_the_blocks_code(settings):
     ours = settings.COORDINATION
     settings.COORDINATION = ours | {"TRANSACTIONS": ours["TRANSACTIONS"] | {"DEADLINE": 3}}

@@ -15,7 +15,7 @@ from tests.support.transactions.ledger import ALIASES, execute
 from tests.support.waiting import pass_time
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases="__all__")]
+pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 
 @contextmanager
@@ -39,7 +39,8 @@ def race(*callers):
     return [future.exception() for future in futures if future.exception()]
 
 
-@pytest.mark.parametrize("count", [pytest.param(2, marks=pytest.mark.core), 3])
+@pytest.mark.cases(ci=1)
+@pytest.mark.parametrize("count", [2, 3])
 def test_one_block_of_a_cycle_gets_postgresqls_deadlock_error(count, block_on):
     aliases = ALIASES[:count]
     block = block_on(*aliases)
@@ -82,6 +83,7 @@ def test_cycle_through_a_deferred_constraint_is_detected():
     assert visible("bank_a") == [101]
 
 
+@pytest.mark.cases(ci=1)
 def test_chain_of_waits_is_no_deadlock(block_on):
     block = block_on(*ALIASES)
     chain = [("default", None), ("bank_a", "default"), ("bank_b", "bank_a")]

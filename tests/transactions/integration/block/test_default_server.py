@@ -6,9 +6,10 @@ from coordination import counter, distributed_atomic, queue
 from tests.support.transactions.block.writes import add, assert_audited, recorded, visible
 from tests.support.transactions.ledger import execute, ledgers
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases="__all__")]
+pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("level", "form"), [("READ COMMITTED", "last"), ("SERIALIZABLE", "pivot")])
 def test_coordinators_database_decides_by_its_own_commit(plain_queues, level, form):
     emails = queue("emails", using=plain_queues)

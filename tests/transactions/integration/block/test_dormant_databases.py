@@ -36,7 +36,10 @@ from tests.support.transactions.block.writes import (
 from tests.support.transactions.ledger import amount
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest="all"),
+]
 
 LISTED = ("default", "bank_a", "bank_b")
 UPDATE = "UPDATE ledger SET amount = amount + 1 WHERE id = 1"

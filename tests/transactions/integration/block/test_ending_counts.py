@@ -33,7 +33,10 @@ from tests.support.transactions.ledger import execute
 from tests.support.waiting import pass_time, until
 
 __all__ = ["four_ledgers"]
-pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest=1),
+]
 
 BOTH = ("default", "bank_a")
 THREAD = reporter.report.__self__._thread
@@ -114,7 +117,7 @@ FAILURES = {
 }
 
 
-@pytest.mark.core(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("step", "error"), FAILURES.values(), ids=FAILURES)
 def test_a_failure_counts_once_with_its_label_and_error(step, error):
     checkout()
@@ -174,7 +177,6 @@ def test_a_no_vote_is_a_refusal():
     assert summary.errors[0].last_gid == declined
 
 
-@pytest.mark.slow
 def test_a_deadlock_is_counted():
     barrier = threading.Barrier(2)
 
@@ -193,7 +195,6 @@ def test_a_deadlock_is_counted():
     assert "deadlock detected" in latest_error(summary)
 
 
-@pytest.mark.slow
 def test_the_duration_covers_deferred_triggers_and_the_last_step(monkeypatch):
     apply = DecidedCommit._apply
     monkeypatch.setattr(DecidedCommit, "_apply", lambda self: (pass_time(0.6), apply(self)))

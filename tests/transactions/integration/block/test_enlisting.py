@@ -34,7 +34,10 @@ from tests.support.transactions.saga_runs import by_workers, sweep_until_it_ende
 from tests.support.waiting import until
 
 __all__ = ["four_ledgers"]
-pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest=1),
+]
 
 BOTH = ("default", "bank_a")
 
@@ -54,6 +57,7 @@ def in_a_worker():
             worker.join()
 
 
+@pytest.mark.cases(ci=3)
 @pytest.mark.parametrize("where", [nullcontext, in_a_worker])
 @pytest.mark.parametrize("written", [(), ("default",), BOTH, (LITE,), (LITE, "default")], ids=str)
 @pytest.mark.parametrize("commits", [True, False])
@@ -183,7 +187,6 @@ def test_savepoint_undoes_what_was_enlisted_in_it(savepoint):
     assert (counter(tx.gid).get(), visible("bank_b")) == (1, [101])
 
 
-@pytest.mark.slow
 def test_participant_that_no_worker_runs_aborts_the_block():
     with by_workers(participants="test.b.*"), pytest.raises(TransactionAborted, match="deadline"):
         with distributed_atomic(*BOTH, deadline=1) as tx:

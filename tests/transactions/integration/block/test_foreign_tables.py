@@ -13,7 +13,7 @@ from tests.support.environment import missing
 from tests.support.transactions.block.writes import add, list_databases, visible
 from tests.support.transactions.ledger import amount, execute
 
-pytestmark = [pytest.mark.slow, *WITH_LEDGERS]
+pytestmark = WITH_LEDGERS
 
 SHOP = "shop"
 
@@ -70,6 +70,7 @@ def test_write_to_a_foreign_table_commits_only_alone(shop, settings):
     assert visible("default") == [101]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("role", ["last agent", "last resource"])
 def test_database_that_does_not_prepare_is_refused_too(role, shop, settings):
     if role == "last agent":

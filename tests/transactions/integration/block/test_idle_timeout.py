@@ -14,7 +14,10 @@ from tests.support.transactions.ledger import amount, execute
 from tests.support.waiting import pass_time
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__")]
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest=1, newest="all"),
+]
 
 BOTH = ("default", "bank_a")
 
@@ -55,8 +58,7 @@ def messages():
         pass_time(0.1)
 
 
-@pytest.mark.core(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     "work", [statements, partial(statements, LITE), long_statement, fetches, messages]
 )
@@ -69,8 +71,6 @@ def test_busy_block_commits(work):
     assert visible(*BOTH) == [101, 101]
 
 
-@pytest.mark.slow
-@pytest.mark.core
 def test_idle_block_fails_and_names_the_database():
     with pytest.raises(OperationalError, match=r"'bank_a'.*idle-in-transaction"), atomic():
         start_idling()
@@ -81,7 +81,6 @@ def test_idle_block_fails_and_names_the_database():
     assert visible(*BOTH) == [100, 100]
 
 
-@pytest.mark.slow
 def test_deferred_check_may_outlast_the_time_limit_of_the_commit(settings):
     set_time_limit(settings, 2)
     execute(

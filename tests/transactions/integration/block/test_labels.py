@@ -9,7 +9,10 @@ from django.urls import reverse
 
 from tests.support.transactions.block.writes import add, list_databases, recorded
 
-pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest=1),
+]
 
 
 @pytest.fixture(autouse=True)

@@ -12,7 +12,7 @@ from tests.support.transactions.block import library_scenarios
 from tests.support.transactions.block.library_scenarios import BOTH
 from tests.support.transactions.ledger import execute
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases="__all__")]
+pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 PARENT = "parent int REFERENCES ledger (id) DEFERRABLE INITIALLY DEFERRED"
 FILES = {
@@ -93,6 +93,7 @@ def redis_prefix():
 in_each_order = pytest.mark.parametrize("position", [0, 1], ids=["before", "after"])
 
 
+@pytest.mark.cases(ci=1)
 @in_each_order
 def test_cacheops_keeps_no_stale_value(run_in_project, position, redis_prefix):
     settings = f"""
@@ -104,7 +105,7 @@ CACHEOPS = {{"orders.account": {{"ops": "all", "timeout": 600, "db_agnostic": Fa
     run_in_project("check_cache('cacheops')", settings)
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @in_each_order
 def test_cachalot_keeps_no_stale_value(run_in_project, position):
     settings = f"""
@@ -114,5 +115,6 @@ CACHALOT_ONLY_CACHABLE_TABLES = ["ledger"]
     run_in_project("check_cache('cachalot')", settings)
 
 
+@pytest.mark.cases(ci=1)
 def test_library_that_wraps_atomic_and_commit_before_concord(run_in_project):
     run_in_project("check_wrapper()", "import orders.wrapper")

@@ -21,7 +21,10 @@ from tests.support.transactions.block.writes import (
 from tests.support.transactions.ledger import ALIASES, amount, execute
 
 __all__ = ["four_ledgers"]
-pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest=1),
+]
 
 BOTH = ("default", "bank_a")
 
@@ -43,7 +46,6 @@ def optional_step(named):
         raise LookupError
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     ("outer", "inner", "written"),
     [

@@ -12,7 +12,10 @@ from tests.support.transactions.block.writes import add, elsewhere, four_ledgers
 from tests.support.transactions.ledger import execute
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest="all"),
+]
 
 BOTH = NAMED, OTHER = ("default", "bank_a")
 PING = "length(pg_notify('jobs', '')::text)"

@@ -34,7 +34,10 @@ from tests.support.transactions.saga_runs import by_workers, sweep_until_it_ende
 from tests.support.waiting import until
 
 __all__ = ["four_ledgers"]
-pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest=1),
+]
 
 BOTH = ("default", "bank_a")
 

@@ -23,7 +23,10 @@ from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import execute, sweep_prepared
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest=1),
+]
 
 SOAK_BATCHES = [
     pytest.param(range(first, first + 250), id=f"from_{first}", marks=pytest.mark.soak)
@@ -90,14 +93,14 @@ def compare(pair, single, numbers, settings, request):
     return compare_results
 
 
+@pytest.mark.cases(ci=1)
 @on_each_pair
 @pytest.mark.parametrize("numbers", [pytest.param(range(60), id="first"), *SOAK_BATCHES])
 def test_listed_databases_behave_as_one(pair, compare):
     compare(Run, listed=pair)
 
 
-@pytest.mark.slow
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @on_each_pair
 @pytest.mark.parametrize("numbers", [pytest.param(range(20), id="first"), *SOAK_BATCHES])
 def test_databases_of_an_explicit_block_behave_as_one(compare):

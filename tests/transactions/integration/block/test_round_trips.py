@@ -14,7 +14,10 @@ from coordination.transactions.deciding import pruning
 from tests.support.transactions.block.writes import add, assert_audited, four_ledgers
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest="all"),
+]
 
 BOTH = ("default", "bank_a")
 

@@ -11,7 +11,10 @@ from tests.support.scratch_databases import scratch_database
 from tests.support.transactions.block.writes import add, recorded, visible
 from tests.support.transactions.ledger import execute
 
-pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest=1),
+]
 
 BOTH = ("first", "second")
 PARENT = "parent int REFERENCES ledger (id) DEFERRABLE INITIALLY DEFERRED"
@@ -29,7 +32,7 @@ def ledger_database(using, entry):
         del connections[using], connections.settings[using]
 
 
-@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
+@pytest.fixture(params=["sqlite", "postgresql"])
 def unprepared(request, transactional_db, tmp_path, settings):
     with ExitStack() as stack:
         for using in BOTH:

@@ -10,7 +10,7 @@ from tests.support.databases import WITH_LEDGERS
 from tests.support.transactions.block.writes import add, elsewhere, visible
 from tests.support.transactions.ledger import execute
 
-pytestmark = WITH_LEDGERS
+pytestmark = [*WITH_LEDGERS, pytest.mark.cases(oldest=1)]
 
 BOTH = ("bank_a", "bank_b")
 

@@ -40,7 +40,10 @@ from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import amount, execute
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest="all"),
+]
 
 UPDATE = "UPDATE ledger SET amount = 5"
 

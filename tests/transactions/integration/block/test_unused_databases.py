@@ -26,7 +26,10 @@ from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import execute
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.cases(oldest=1),
+]
 
 BOTH = ("default", "bank_a")
 
@@ -59,7 +62,6 @@ def test_block_with_500_aliases(is_wrapped, written, settings, monkeypatch):
     assert (seen, set(visible(*written))) == ([tenants[-1], "default"], {101})
 
 
-@pytest.mark.slow
 def test_search_through_many_databases_keeps_few_sessions_open():
     tenants = [f"tenant{number}" for number in range(20)]
 

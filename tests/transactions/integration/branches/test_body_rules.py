@@ -98,7 +98,6 @@ def assert_connections_are_free() -> None:
         assert ledger.execute(using, "SELECT 1") == [(1,)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("body", bodies.BROKEN)
 def test_broken_rule_votes_no_with_its_reason_and_leaves_nothing(body: str, form: str) -> None:
     ran = run(body, form, deadline=0.4 if body in ("returns_late", "waits_in_a_statement") else 10)

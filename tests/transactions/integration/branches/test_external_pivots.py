@@ -104,7 +104,7 @@ def test_no_vote_aborts_without_a_compensation(pivot):
     assert_audited()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("failure", [lose_reply, write_elsewhere])
 def test_caller_leaves_at_the_deadline_and_workers_go_on(failure):
     provider.script = [failure] * 100

@@ -60,7 +60,7 @@ def has_ended(tx):
 
 
 @pytest.mark.guarantee(name="saga-compensation")
-@pytest.mark.core
+@pytest.mark.cases(quick="all")
 @each_kind
 @pytest.mark.parametrize("failure", [lose_reply, decline])
 def test_failed_step_is_undone_without_a_result(code, failure):
@@ -75,7 +75,7 @@ def test_failed_step_is_undone_without_a_result(code, failure):
     assert_audited()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @each_kind
 def test_late_step_is_undone_with_its_result(code):
     provider.script = [lambda ctx: pass_time(ctx.remaining + 0.7)]
@@ -161,7 +161,6 @@ def running_in_a_worker(tx, before=lambda: None):
         done.result()
 
 
-@pytest.mark.slow
 def test_compensation_waits_for_an_action_that_outlasts_the_deadline():
     with by_workers(participants="test.*"):
         tx = checkout(Charge, wait=False, deadline=2)
@@ -175,8 +174,6 @@ def test_compensation_waits_for_an_action_that_outlasts_the_deadline():
     assert provider.refunds == [(key_of(tx), {"id": "ch_1"})]
 
 
-@pytest.mark.core
-@pytest.mark.slow
 def test_compensation_waits_for_an_action_that_has_lost_its_session():
     sessions = []
 

@@ -16,7 +16,7 @@ from tests.support.environment import missing
 from tests.support.transactions.ledger import execute, prepared
 from tests.support.transactions.private_server import NAMES, connected_to, migrated_pair
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 TABLES = """
 CREATE EXTENSION postgres_fdw;

@@ -131,7 +131,6 @@ def test_redis_cancel_with_a_lost_reply_releases_once(proxy: AnyProxy, kind: typ
     assert effect.seen() == 1
 
 
-@pytest.mark.slow
 def test_steps_in_zookeeper_whose_replies_were_lost_take_effect_once(
     own_zookeeper: OwnZooKeeper, use: Callable[..., None], root: str
 ) -> None:
@@ -174,7 +173,7 @@ def test_rabbitmq_commit_with_a_lost_confirm_delivers_once(
         assert sorted({each.body["n"] for each in taken}) == [0, 1, 2]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("kind", KINDS)
 def test_frozen_server_causes_a_timely_no_vote_and_leaves_no_reservation(
     own_redis: OwnRedis, use: Callable[..., None], kind: type[Effect]

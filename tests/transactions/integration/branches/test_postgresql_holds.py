@@ -92,6 +92,7 @@ def restart(server, *, max_prepared):
     switch_database("default", connections["default"].settings_dict["NAME"])
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("protocol", "steps"),
     [("saga", ["saga"]), ("2pc", ["tcc"]), ("2pc", ["tcc", "last"]), ("3pc", ["tcc"]), ("2pc", [])],
@@ -161,7 +162,7 @@ def test_held_participant_cannot_be_enlisted():
         distributed_transaction("sale").enlist("concord.counter.add.held", counter="sold")
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("encrypted", [False, True])
 def test_key_matches_after_the_setting_has_changed(plain_server, settings, encrypted):
     if encrypted:
@@ -179,7 +180,7 @@ def test_key_matches_after_the_setting_has_changed(plain_server, settings, encry
     assert [effect.seen() for effect in effects] == [3, 3]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_branch_keeps_its_hold_once_the_server_can_prepare(plain_server, target):
     target.room = 2
     before = prepared(target.work())
@@ -195,7 +196,6 @@ def test_branch_keeps_its_hold_once_the_server_can_prepare(plain_server, target)
     assert target.seen() == 1
 
 
-@pytest.mark.slow
 def test_retried_parent_keeps_the_stored_mode_of_its_nested_effect(plain_server):
     tx = distributed_transaction("sale", deadline=60)
     tx.enlist("test.plain.tcc")
@@ -249,7 +249,7 @@ def test_snapshot_from_before_the_hold_cannot_take_its_capacity():
             added.do()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_lock_timeout_is_a_no_vote(target, settings):
     store = {"BACKEND": "database", "USING": "default", "OPTIONS": {"DEADLINE": 2}}
     observation.only(settings, {"database": store})
@@ -266,7 +266,6 @@ def test_lock_timeout_is_a_no_vote(target, settings):
     assert ("max_length" if is_queue else "waiting for another open transaction") in ballot.reason
 
 
-@pytest.mark.slow
 def test_outage_during_the_choice_applies_nothing(plain_server, settings):
     observation.only(settings, {"database": {"BACKEND": "database", "USING": "default"}})
     added = Added(using="database")
@@ -328,7 +327,7 @@ def test_lost_hold_is_heuristic_and_not_applied(target):
     assert target.seen() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_hold_is_dumped_flushed_and_loaded(target, tmp_path):
     target.room = 1
     work = prepared(target.work())
@@ -345,7 +344,6 @@ def test_hold_is_dumped_flushed_and_loaded(target, tmp_path):
     assert target.seen() == 1
 
 
-@pytest.mark.slow
 def test_audits_hold_after_a_commit_and_an_abort_and_with_open_holds(settings):
     observation.only(settings, {"database": {"BACKEND": "database", "USING": "default"}})
     effects = [Added(using="database"), Published(using="database", room=2)]

@@ -16,7 +16,7 @@ from tests.support.connections.postgresql_pair import pair
 from tests.support.databases import WITH_LEDGERS
 from tests.support.transactions import ledger
 
-pytestmark = [pytest.mark.slow, *WITH_LEDGERS]
+pytestmark = WITH_LEDGERS
 
 SHOP = "shop"
 PASSWORD = "only-for-tests"
@@ -122,6 +122,7 @@ def test_branch_prepared_after_middleware_set_a_role_is_finished_by_another_proc
         assert (ledger.prepared(SHOP), sales(tx)) == ([], 1)
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("sql", ["SELECT 1", "RESET ROLE", "SET LOCAL ROLE web"])
 def test_users_that_assume_one_role_finish_each_others_branches(server, sql):
     role = urlsplit(server.url).username

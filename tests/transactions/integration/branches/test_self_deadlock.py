@@ -59,7 +59,7 @@ def _no_hooks(ledgers: None) -> Iterator[None]:
     hooks.clear()
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("second", ["test.b.add", "test.b.hold"])
 @pytest.mark.parametrize("protocol", ["2pc", "saga"])
 def test_second_branch_on_one_row_votes_no_and_names_the_first(second: str, protocol: str) -> None:
@@ -82,7 +82,6 @@ def test_self_deadlock_is_detected_in_workers(messages: list[list[int]]) -> None
     assert ledger.amount("bank_b") == 100
 
 
-@pytest.mark.slow
 def test_self_deadlock_is_detected_behind_other_waiters() -> None:
     with ThreadPoolExecutor(1) as others:
 
@@ -100,7 +99,6 @@ def test_self_deadlock_is_detected_behind_other_waiters() -> None:
     assert ledger.amount("bank_b") == 110
 
 
-@pytest.mark.slow
 def test_self_deadlock_is_detected_with_an_exhausted_pool(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -119,7 +117,6 @@ def test_self_deadlock_is_detected_with_an_exhausted_pool(
         monkeypatch.undo()  # otherwise the teardown of `ledgers` opens a new pool and leaks it
 
 
-@pytest.mark.slow
 def test_hanging_deadlock_check_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """PgBouncer accepts every client, and queues the query if it has no server connection."""
     monkeypatch.setattr(self_deadlock, "CANCEL", "SELECT pg_sleep(60), %s, %s")
@@ -132,7 +129,6 @@ def test_hanging_deadlock_check_times_out(monkeypatch: pytest.MonkeyPatch) -> No
     ledger.execute("bank_b", END_LOOKS)
 
 
-@pytest.mark.slow
 def test_wait_for_another_transaction_is_not_cancelled(monkeypatch: pytest.MonkeyPatch) -> None:
     looks, has_it, looked = (
         self_deadlock._cancel_if_deadlocked,

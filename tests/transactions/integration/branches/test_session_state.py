@@ -83,7 +83,6 @@ def run(form, sql):
     return tx
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
     [

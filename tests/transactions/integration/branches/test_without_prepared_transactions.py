@@ -64,7 +64,6 @@ def bare(bare_server: str, transactional_db: None) -> Iterator[str]:
         del connections[BARE], connections.settings[BARE]
 
 
-@pytest.mark.slow
 def test_server_without_prepared_transactions_votes_no_and_fails_the_check(bare: str) -> None:
     with pytest.raises(TransactionAborted, match=r"transactions are disabled\. Run `ALTER SYSTEM"):
         with distributed_transaction("bare") as tx:
@@ -84,7 +83,6 @@ def test_server_without_prepared_transactions_votes_no_and_fails_the_check(bare:
     assert (alone.result(), ledger.amount(bare)) == ("committed", 101)
 
 
-@pytest.mark.slow
 def test_a_server_without_prepared_transactions_may_commit_last(bare: str) -> None:
     for cents in (1, -500):
         tx = distributed_transaction("bare")

@@ -116,7 +116,6 @@ async def test_running_participant_does_not_block_the_event_loop() -> None:
     assert await tx.aresult() == "committed"
 
 
-@pytest.mark.slow
 async def test_concurrent_transactions_are_independent() -> None:
     async def one(number: int) -> str:
         async with distributed_transaction("many") as tx:
@@ -184,7 +183,6 @@ async def test_repeated_call_from_another_process_learns_the_outcome_soon(
         assert [type(error) for error in await both] == [TransactionAborted] * 2
 
 
-@pytest.mark.slow
 async def test_waiters_occupy_no_threads() -> None:
     routed = distributed_transaction("routed")
     routed.enlist("bank.a.deposit", account=2, cents=1)

@@ -215,7 +215,6 @@ def test_body_may_need_a_row_locked_earlier_in_the_batch() -> None:
     assert ledger.amount("bank_a") == 106
 
 
-@pytest.mark.slow
 def test_transactions_behind_a_slow_body_are_handed_off() -> None:
     gids = [begin(row, "bank.many.waits", "bank.many.too") for row in range(10, 16)]
     broker.clear()
@@ -231,7 +230,6 @@ def test_transactions_behind_a_slow_body_are_handed_off() -> None:
     assert outcomes(gids) == ["committed"] * 6
 
 
-@pytest.mark.slow
 def test_message_is_acked_only_after_the_watchdogs_votes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

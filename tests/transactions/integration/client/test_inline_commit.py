@@ -145,7 +145,6 @@ def test_body_ignores_the_servers_transaction_timeout(mode: str) -> None:
     assert (ledger.amount("bank_a"), ledger.amount("bank_b")) == (101, 101)
 
 
-@pytest.mark.slow
 def test_retried_body_gets_no_new_deadline() -> None:
     runs.clear()
     with pytest.raises(TransactionAborted, match=r"deadline .* passed before .* voted$"):
@@ -256,7 +255,6 @@ def test_tcc_cancels_when_another_branch_refuses() -> None:
     assert Transaction.objects.get(gid=tx.gid).ended_at is not None
 
 
-@pytest.mark.slow
 def test_caller_aborts_and_rolls_back_without_workers_or_sweeper() -> None:
     changed = {
         **settings.COORDINATION,

@@ -43,8 +43,7 @@ def _no_hooks(ledgers: None) -> Iterator[None]:
     hooks.clear()
 
 
-@pytest.mark.sample(12)
-@pytest.mark.slow
+@pytest.mark.cases(ci=12)
 @pytest.mark.parametrize("stop", [SystemExit, KeyboardInterrupt, GeneratorExit])
 @pytest.mark.parametrize(
     ("begun", "name"),
@@ -105,7 +104,6 @@ def test_interrupt_around_a_body_removes_the_write_guard() -> None:
     assert number > 10
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "begun", "name"),
     [(xa_attempt, beside, "tcc"), (transaction, beside, "tcc"), (django_base, alone, "xa")],
@@ -159,8 +157,7 @@ def test_interrupt_after_the_decision_finishes_the_branches(
     assert [ledger.amount(using) for using in ALIASES] == [101, 99, 101]
 
 
-@pytest.mark.sample(6)
-@pytest.mark.slow
+@pytest.mark.cases(ci=6)
 @pytest.mark.parametrize("begun", [alone, beside, step])
 @pytest.mark.parametrize("name", ["xa", "tcc"])
 @pytest.mark.parametrize("stop", [SystemExit, KeyboardInterrupt, SoftTimeLimitExceeded])
@@ -197,7 +194,6 @@ CREATE CONSTRAINT TRIGGER late AFTER UPDATE ON ledger DEFERRABLE INITIALLY DEFER
     FOR EACH ROW EXECUTE FUNCTION takes_a_second()"""
 
 
-@pytest.mark.core(1)
 @pytest.mark.parametrize("stop", [SystemExit, Timeout, SoftTimeLimitExceeded])
 def test_signal_during_a_reserve_commit_leaves_no_work_for_others(
     stop: type[BaseException],

@@ -25,7 +25,7 @@ from tests.support.waiting import pass_time, until
 
 __all__ = ["new_provider"]
 
-pytestmark = [*WITH_LEDGERS, pytest.mark.slow]
+pytestmark = WITH_LEDGERS
 
 DEADLINE_S = 2
 PAST_GRACE_S = GRACE_MS / 1000 + 0.1
@@ -81,7 +81,7 @@ def logged_errors(caplog):
     return [record.exc_info[0] for record in caplog.records if record.exc_info]
 
 
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("code", "protocol", "run", "by_s"),
     [
@@ -144,6 +144,7 @@ def test_external_step_that_never_started_does_not_delay_local_compensations():
     assert [key for key, _ in provider.refunds] == provider.charges[:1]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("then", "failures"), [(succeed, 0), (lose_reply, 1)])
 def test_local_compensation_that_outlasts_the_cleanup_keeps_its_result(then, failures, caplog):
     provider.script = [succeed, succeed, late(decline)]

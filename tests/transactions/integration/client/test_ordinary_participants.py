@@ -122,7 +122,7 @@ def test_failed_attempts_are_rolled_back_and_repeated(code, in_workers):
     assert Event.objects.filter(name=tx.gid, kind="branch.delayed").count() == 2
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("code", [prepared, Charge])
 def test_retries_end_at_the_deadline_with_the_last_exception(code):
     error = abort_of(code, failures=1_000, deadline=2)

@@ -267,7 +267,6 @@ def test_async_caller_reads_results():
     assert [asyncio.run(run())] == values_of("make")
 
 
-@pytest.mark.slow
 def test_results_are_encrypted_and_follow_a_key_rotation(use_keys, empty_stores):
     def run():
         with distributed_transaction("checkout", key="one") as tx:

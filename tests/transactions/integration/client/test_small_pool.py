@@ -65,7 +65,6 @@ def test_body_reads_another_database_and_enlists_more():
     assert [ledger.amount(using) for using in ALIASES] == [200, 99, 101]
 
 
-@pytest.mark.slow
 def test_batch_votes_while_its_next_body_waits_for_a_row(monkeypatch):
     monkeypatch.setattr(worker_batch.WorkerBatch, "vote_batch", VoteBatchSize(size=16))
     monkeypatch.setattr(worker_batch, "HAND_OFF_AFTER_S", 60)

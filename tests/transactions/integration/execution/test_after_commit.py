@@ -95,7 +95,6 @@ def test_unsendable_after_commit_task_opens_no_breaker() -> None:
     assert row(tx.gid).ended_at is None
 
 
-@pytest.mark.slow
 def test_confirm_that_fails_for_one_branch_opens_no_breaker() -> None:
     with distributed_transaction("seven") as tx:
         tx.enlist("test.after.picky", customer=7)

@@ -16,7 +16,10 @@ from tests.support.deadlines import within
 from tests.support.stack import COMMANDS, Stack
 from tests.support.waiting import pass_time, until
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"]),
+    pytest.mark.cases(newest="rabbitmq"),
+]
 
 
 @pytest.fixture(params=["redis", "rabbitmq"])
@@ -35,7 +38,7 @@ def stack(
         running.stop()
 
 
-@pytest.mark.sample(1)
+@pytest.mark.cases(ci=1)
 def test_workers_vote_commit_abort_and_finish(stack: Stack) -> None:
     def outcomes() -> Counter[str | None]:
         finished = Transaction.objects.filter(ended_at__isnull=False)

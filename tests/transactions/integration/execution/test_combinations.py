@@ -29,10 +29,7 @@ from tests.support.transactions.saga_runs import by_workers, sweep_until_it_ende
 
 __all__ = ["routed_service", "started_service"]
 
-pytestmark = [
-    pytest.mark.django_db(transaction=True, databases=ALIASES),
-    pytest.mark.slow,
-]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 SEED = int(os.environ.get("COMBINATIONS_SEED", "1"))
 FACTORS = {
@@ -111,6 +108,7 @@ def expected(scenario: Scenario) -> tuple[int, int, int, int]:
     )
 
 
+@pytest.mark.cases(ci=4)
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=told)
 def test_every_combination_is_atomic(
     scenario: Scenario,

@@ -55,7 +55,6 @@ def submit(code, *, protocol="2pc", **args):
     return tx
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("code", [prepared, at_home, last, Charge, Hold])
 def test_worker_makes_one_attempt_for_each_request(code):
     with by_workers(participants="test.*"):
@@ -100,7 +99,7 @@ def test_task_that_does_not_wait_leaves_its_inline_retry():
     assert tx.result("applied", wait=0) == "committed"
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("crashes", [0, ATTEMPTS_MAX])
 def test_only_attempts_without_a_recorded_failure_count_as_crashes(crashes):
     with by_workers(participants="test.*"):
@@ -169,7 +168,6 @@ def test_few_retries_wait_in_celerys_queue_before_other_work(monkeypatch):
     assert Event.objects.filter(kind="branch.sent").count() == len(gids)
 
 
-@pytest.mark.slow
 def test_retries_that_hang_leave_the_sweepers_other_threads_free(monkeypatch):
     count = local_workers.THREADS + 1
     release = threading.Event()

@@ -92,7 +92,6 @@ def test_prepare_overtaken_by_the_abort_compensates_nothing_out_of_order() -> No
         assert_all_or_nothing(sweep_until_it_ended(tx.gid))
 
 
-@pytest.mark.slow
 def test_a_compensation_that_fails_is_shown_and_tried_until_it_succeeds() -> None:
     def fails() -> None:
         raise RuntimeError("not today")

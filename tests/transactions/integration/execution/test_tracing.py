@@ -86,7 +86,6 @@ def spans_in(file: Path) -> Spans:
     return [json.loads(line) for line in lines if line.endswith("\n")]
 
 
-@pytest.mark.slow
 def test_one_trace_leads_from_the_request_through_the_workers_to_the_decision(
     traced: Traced, process_environment: dict[str, str], servers: Servers, tmp_path: Path
 ) -> None:
@@ -302,7 +301,6 @@ def test_a_lock_that_was_waited_for_has_a_span_and_others_have_none(traced: Trac
     assert waited["parent_id"] == one(traced.spans, "request")["context"]["span_id"]
 
 
-@pytest.mark.slow
 def test_without_opentelemetry_everything_works(process_environment: dict[str, str]) -> None:
     done = subprocess.run(
         [sys.executable, "-c", WITHOUT],

@@ -132,7 +132,6 @@ def test_import_of_one_commit_survives_the_rollback_of_its_caller():
     assert Transaction.objects.get().gid == gid
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("steps", range(5))
 def test_crash_alarms_no_earlier_auditor_and_the_next_import_finishes(steps, monkeypatch):
     commit(*BANKS)
@@ -212,7 +211,6 @@ def test_verdict_waits_for_an_old_backlog(monkeypatch):
     assert [audit().state for _ in range(3)] == ["CHECKING", "CHECKING", "HOLDS"]
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("using", BANKS)
 @pytest.mark.parametrize(
     "damage", ["DELETE FROM concord_commit", "UPDATE concord_commit SET outcome = 'aborted'"]
@@ -236,7 +234,6 @@ def test_malformed_records_withhold_the_verdict_and_delay_no_other_commit():
     assert gid in verdict.reason
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     ("before", "command", "expected"),
     [
@@ -255,7 +252,6 @@ def test_branch_finished_by_hand_is_a_violation(before, command, expected):
     assert (audit().state, actuals()) == ("VIOLATED", expected)
 
 
-@pytest.mark.slow
 def test_decision_outlasts_a_branch_whose_alias_leads_to_another_database(monkeypatch):
     template = migrated_template()  # which can take longer than the commit stays in doubt
     abandon(*BANKS, before="_apply")
@@ -274,7 +270,6 @@ def test_decision_outlasts_a_branch_whose_alias_leads_to_another_database(monkey
     assert CommitRecord.objects.using("bank_b").get(pk__startswith="cc:").outcome == "committed"
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("changed", ['"[0-9a-f]{16}"', '"bank_b"'], ids=["dumped", "renamed"])
 def test_commit_is_imported_after_its_databases_were_moved(changed):
     commit(*BANKS)

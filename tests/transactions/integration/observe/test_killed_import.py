@@ -16,7 +16,7 @@ pytestmark = WITH_LEDGERS
 BANKS = ("bank_a", "bank_b")
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("point", ["import.rows.after", "import.move.after", "import.end.after"])
 def test_next_import_finishes_what_a_killed_one_has_begun(die_at, point):
     with committing_in_order(*BANKS) as tx:

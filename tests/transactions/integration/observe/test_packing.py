@@ -68,7 +68,6 @@ def test_readers_see_the_same_history_after_packing_and_after_a_rebuild():
     assert read() == before
 
 
-@pytest.mark.slow
 def test_pages_and_search_find_a_packed_transaction():
     gid = packed()[0]
     client = signed_in(viewer())
@@ -86,7 +85,7 @@ def test_packing_waits_for_the_audit():
     assert rows_in("event_batch", "packed_record") == [0, 0]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     "damage",
     [
@@ -128,7 +127,6 @@ def test_later_event_continues_a_packed_history():
     assert (record.version, record.gap) == (len(transaction_events(gid)), False)
 
 
-@pytest.mark.slow
 def test_key_is_idempotent_until_pruning_erases_its_part_of_the_batches():
     gid = packed()[0]
     amount = ledger.amount("bank_a")
@@ -146,7 +144,6 @@ def test_key_is_idempotent_until_pruning_erases_its_part_of_the_batches():
     assert (ledger.amount("bank_a"), Violation.objects.count()) == (amount + 1, 0)
 
 
-@pytest.mark.slow
 def test_killed_packer_and_pruner_leave_each_history_whole(die_at):
     audited()
     before = contents(Event, TransactionRecord)
@@ -170,7 +167,6 @@ def test_killed_packer_and_pruner_leave_each_history_whole(die_at):
     assert [remembered(), *rows_in("event_batch", "packed_record", "name_record")] == [0] * 4
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("empty_stores")
 def test_packed_arguments_are_encrypted_rotated_and_decrypted_in_place(use_keys):
     packed()

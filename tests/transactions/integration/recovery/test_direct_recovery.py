@@ -78,6 +78,7 @@ def assert_free(balance):
     assert visible(*BANKS) == [balance, balance]
 
 
+@pytest.mark.cases(ci=2)
 @pytest.mark.parametrize("flag", ["--retry", "--retry-all", "--abort"])
 @pytest.mark.parametrize(("step", "balance"), [(UNDECIDED, 100), (DECIDED, 101)])
 def test_command_frees_the_rows(kill_at, flag, step, balance):
@@ -93,7 +94,7 @@ def test_command_frees_the_rows(kill_at, flag, step, balance):
     assert task_handlers.transaction_status(gid)["applied"]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_command_fails_until_the_database_is_back(kill_at, capsys):
     gid = kill_at(DECIDED)
 
@@ -145,7 +146,7 @@ def test_single_sweep_frees_a_block_without_the_coordinator(tmp_path):
     assert_free(101)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("listed", [(), ("default", *BANKS)])
 def test_dashboard_retries_under_atomic_requests(
     kill_at, listed, admin_client, monkeypatch, settings
@@ -166,8 +167,7 @@ def test_dashboard_retries_under_atomic_requests(
     assert_free(101)
 
 
-@pytest.mark.core(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 def test_dashboard_lists_and_aborts_without_an_observer(kill_at, admin_client, monkeypatch):
     monkeypatch.setattr(queries, "UNRECORDED_AGE", timedelta())
     gid = kill_at(UNDECIDED)
@@ -194,7 +194,6 @@ def test_page_of_an_unrecorded_transaction_with_participants_opens(admin_client)
     assert "2 of 2 votes are missing" in page.text
 
 
-@pytest.mark.slow
 def test_pages_name_the_databases_that_hide_a_commit(admin_client, tmp_path):
     gid = abandon(UNDECIDED, tmp_path)
 
@@ -205,6 +204,7 @@ def test_pages_name_the_databases_that_hide_a_commit(admin_client, tmp_path):
             assert "bank_a" in message_of(admin_client.get(ADMIN, {"q": gid})).message
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("action", ["retry_now", "abort_in_doubt"])
 def test_admin_lists_and_frees_a_commit(kill_at, action, admin_client, monkeypatch):
     monkeypatch.setattr(admin, "LIVE_AGE_MS", 0)

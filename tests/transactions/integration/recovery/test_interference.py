@@ -213,7 +213,6 @@ def crossing(first: str, second: str) -> str:
     return tx.gid
 
 
-@pytest.mark.slow
 def test_a_deadlock_over_two_databases_ends_by_the_deadline_and_leaves_nothing() -> None:
     gids = at_once(
         partial(crossing, "test.cross.first.a", "test.b.add"),
@@ -243,7 +242,6 @@ def sweep_by(ahead_s: float, environment: dict[str, str]) -> None:
     assert process.returncode == 0, said
 
 
-@pytest.mark.slow
 def test_sweepers_whose_clocks_are_ten_minutes_apart_decide_by_the_databases_clock(
     process_environment: dict[str, str],
 ) -> None:
@@ -263,7 +261,7 @@ def test_sweepers_whose_clocks_are_ten_minutes_apart_decide_by_the_databases_clo
     assert all(each >= SHORTEST_LEASE for each in apart), apart
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("ahead_s", [600.0, -600.0])
 def test_sweeper_with_a_wrong_clock_prunes_on_time(
     ahead_s: float, process_environment: dict[str, str]

@@ -68,7 +68,6 @@ def test_prepared_holder_is_named(holder, statement):
         assert f"ROLLBACK PREPARED '{name}'" in explain_transaction(gid).sentence
 
 
-@pytest.mark.slow
 def test_holder_is_named_between_attempts_until_its_transaction_ends(holder, monkeypatch):
     monkeypatch.setattr(self_deadlock, "HOLDER_AFTER_S", 0)
     monkeypatch.setattr(idempotency_barrier, "FINISH_LOCK_MS", 3_000)

@@ -102,7 +102,7 @@ def test_only_a_due_step_can_be_marked():
             mark(*arguments)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("in_admin", [False, True])
 def test_pages_offer_the_action_and_show_its_result(admin_client, in_admin):
     gid = failing()
@@ -125,7 +125,6 @@ def test_pages_offer_the_action_and_show_its_result(admin_client, in_admin):
     assert "Resolved by hand." in admin_client.get(page).text
 
 
-@pytest.mark.slow
 def test_diagnosis_has_the_error_text_with_encryption(admin_client, settings):
     settings.COORDINATION = settings.COORDINATION | {"ENCRYPTION": {"KEYS": {"k": "A" * 43 + "="}}}
     gid = failing()

@@ -44,7 +44,6 @@ def copies() -> tuple[dict[str, Any], dict[str, Any], dict[str, Any]]:
     return prepare, vote, finish
 
 
-@pytest.mark.slow
 def test_vote_for_a_pruned_transaction_does_nothing(ours: None) -> None:
     _, vote, _ = copies()
     judge()

@@ -62,8 +62,7 @@ def amounts() -> list[int]:
     return [ledger.amount(using) for using in ALIASES]
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("parts", "outcome"), CASES)
 def test_old_transaction_is_pruned_with_its_witnesses(parts: Parts, outcome: str) -> None:
     gid = done(parts)
@@ -75,8 +74,7 @@ def test_old_transaction_is_pruned_with_its_witnesses(parts: Parts, outcome: str
     assert (remembered(), everywhere()) == (0, 0)
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("parts", "outcome"), CASES)
 def test_message_for_a_pruned_transaction_does_nothing(parts: Parts, outcome: str) -> None:
     gid, seqs = done(parts), [*range(1, len(parts) + 1)]
@@ -202,7 +200,6 @@ def test_acknowledged_transaction_can_be_pruned() -> None:
     assert Violation.objects.get().acknowledged_by == "a person"
 
 
-@pytest.mark.slow
 def test_key_begins_a_new_transaction_after_pruning() -> None:
     for spent in range(1, 4):
         done(FORMS["last"], key="order 7")
@@ -226,7 +223,6 @@ def test_pruned_key_can_be_reused_for_other_work() -> None:
     assert Verdict.objects.get().violations == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("point", ["forget.branches.after", "forget.rows.after"])
 def test_next_pruner_completes_the_work_of_a_killed_one(
     point: str, process_environment: dict[str, str], tmp_path: Path
@@ -285,7 +281,6 @@ def out_of_reach(using: str) -> Iterator[None]:
         settings["PORT"] = port
 
 
-@pytest.mark.slow
 def test_concurrent_pruners_do_not_conflict() -> None:
     for _ in range(30):
         move()
@@ -308,7 +303,6 @@ def test_transaction_of_another_node_is_not_pruned() -> None:
     assert (remembered(), everywhere()) == before
 
 
-@pytest.mark.slow
 def test_a_late_message_of_the_broker_finds_nothing_to_do() -> None:
     """The message is sent, lost, made obsolete by another process, pruned, and then redelivered."""
     tx = distributed_transaction("sent", wait=False)

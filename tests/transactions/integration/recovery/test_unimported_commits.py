@@ -69,7 +69,6 @@ def test_ended_commit_is_known_at_once(admin_client):
     assert admin_client.get(ADMIN, {"q": pay()}).context["cl"].result_count == 1
 
 
-@pytest.mark.slow
 def test_commit_is_found_if_it_is_aborted_during_the_search(tmp_path, monkeypatch):
     gid = abandon(UNDECIDED, tmp_path)
 
@@ -109,7 +108,6 @@ def test_commit_is_not_called_unknown_while_its_databases_are_down():
         task_handlers.transaction_status(make_gid(conf.current().node, 1, bytes(8)))
 
 
-@pytest.mark.slow
 def test_only_abort_ends_the_commit_of_a_frozen_caller(tmp_path, settings):
     timers = settings.COORDINATION["TRANSACTIONS"] | {"DEADLINE": 3600}
     settings.COORDINATION = settings.COORDINATION | {"TRANSACTIONS": timers}
@@ -133,7 +131,7 @@ def test_only_abort_ends_the_commit_of_a_frozen_caller(tmp_path, settings):
     assert "a long enough reason" in task_handlers.transaction_status(gid)["reason"]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("down", "outcome"), [("bank_a", None), ("bank_b", "committed")])
 def test_status_names_the_database_that_is_down(down, outcome, tmp_path, admin_client):
     gid = abandon(DECIDED, tmp_path)
@@ -201,8 +199,7 @@ def test_lock_holder_is_not_advised_to_be_rolled_back(tmp_path):
     assert (holder.gid, holder.command) == (gid, "python manage.py concord resolve")
 
 
-@pytest.mark.slow
-@pytest.mark.core(1)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("lose", "key"),
     [

@@ -28,7 +28,6 @@ pytestmark = [
 ]
 
 
-@pytest.mark.slow
 def test_transactions_are_pruned_after_two_retention_periods() -> None:
     move()
     hold(spend=-500)

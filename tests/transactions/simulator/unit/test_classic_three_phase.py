@@ -54,7 +54,7 @@ def test_a_partition_breaks_atomicity() -> None:
     assert any(event.fault is FaultKind.PARTITION for event in smallest.trace)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_partition_with_a_crash_makes_the_participants_disagree() -> None:
     parted = ClassicThreePhaseAdapter((FaultKind.PARTITION, FaultKind.CRASH))
 

@@ -50,8 +50,7 @@ def test_earlier_runs_do_not_change_the_trace(protocol: str) -> None:
     assert [run(used, seed, tracing=True).digest for seed in SEEDS] == digests(protocol)
 
 
-@pytest.mark.sample(2)
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize(
     "hash_seed", ["random", *(pytest.param(each, marks=pytest.mark.soak) for each in "01")]
 )

@@ -11,7 +11,7 @@ from coordination.transactions.simulator.protocols import ADAPTERS, adapter
 from coordination.transactions.simulator.run import run
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize("protocol", sorted(ADAPTERS))
 def test_every_drawn_fault_can_be_formatted_and_parsed(protocol: str) -> None:
     seen = set()

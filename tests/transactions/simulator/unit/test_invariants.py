@@ -17,6 +17,7 @@ FOR_THE_LAB = "3pc-classic"
 """The protocol that is expected to fail."""
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("protocol", [name for name in ADAPTERS if name != FOR_THE_LAB])
 def test_no_schedule_violates_an_invariant(protocol: str) -> None:
     found = run_campaign(adapter(protocol), schedules=SCHEDULES, seed=SEED)

@@ -34,8 +34,7 @@ def test_there_are_at_least_thirty_mutants() -> None:
     assert len(MUTANTS) >= 30
 
 
-@pytest.mark.sample(12)
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=2)
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
 def test_injected_bug_is_found(mutant: type[Mutant]) -> None:
     adapter = mutant.adapter(mutant.kinds, rules=mutant(), shapes=mutant.shapes)

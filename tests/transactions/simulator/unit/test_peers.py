@@ -30,7 +30,7 @@ def test_peer_reservations_finish_with_the_transaction() -> None:
     assert found.is_conclusive
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_prepared_peer_branches_finish_with_the_transaction() -> None:
     found = run_campaign(
         TwoPhaseAdapter(WITHOUT_MANUAL_FINISH, shapes=PREPARING), schedules=2 * SCHEDULES
@@ -40,7 +40,7 @@ def test_prepared_peer_branches_finish_with_the_transaction() -> None:
     assert found.is_conclusive
 
 
-@pytest.mark.slow
+@pytest.mark.cases(quick=0)
 def test_treating_a_peers_no_vote_as_final_leaves_work_prepared() -> None:
     """One attempt votes no while another prepares."""
     mistaken = TwoPhaseAdapter(WITHOUT_MANUAL_FINISH, rules=NoIsEnd(), shapes=PREPARING)

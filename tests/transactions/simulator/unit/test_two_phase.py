@@ -79,8 +79,7 @@ def _crashes() -> Campaign:
     return found
 
 
-@pytest.mark.sample(3)
-@pytest.mark.slow
+@pytest.mark.cases(quick=0, ci=1)
 @pytest.mark.parametrize("kind", [k for k in FaultKind if k is not FaultKind.MESSAGE_REORDERED])
 def test_each_kind_of_fault_alone_is_survived(kind: FaultKind) -> None:
     found = run_campaign(TwoPhaseAdapter((kind,)), schedules=schedules(sample=200, soak=1_000))

@@ -63,7 +63,6 @@ def failing_beat():
     return beat.step()
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("scheduler", [Scheduler, SharedScheduler])
 def test_an_entry_that_keeps_failing_is_named_until_it_is_sent(scheduler):
     beat = SteppedBeat("invoices", "reminders", scheduler=scheduler).step()
@@ -149,7 +148,7 @@ def test_the_command_lists_and_dismisses_the_failures(capsys):
     assert [each.state for each in read_beats()] == ["running"]
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     "scheduler",
     [

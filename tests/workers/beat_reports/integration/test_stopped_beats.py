@@ -172,7 +172,6 @@ def run_beat(project):
     return in_background(command, project.folder, environment)
 
 
-@pytest.mark.slow
 def test_a_beat_keeps_sending_while_its_database_is_silent(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         database = {"ENGINE": "django.db.backends.postgresql", "NAME": "orders"}
@@ -186,10 +185,9 @@ def test_a_beat_keeps_sending_while_its_database_is_silent(tmp_path):
             assert beat.stop() == 0
 
 
-@pytest.mark.slow
 def test_a_beat_does_not_write_beside_deferred_transactions_of_sqlite(tmp_path):
     project = UserProject(tmp_path, "", {"orders/celery.py": EAGER_APP})
-    project.manage("migrate")
+    project.copy_tables()
     with run_beat(project) as beat:
         beat.wait_for("Sending due task", count=20)
         listed = project.manage("concord", "beats").stdout
@@ -197,7 +195,7 @@ def test_a_beat_does_not_write_beside_deferred_transactions_of_sqlite(tmp_path):
     assert ("running" in listed, "transaction_mode" in beat.output) == (False, True)
 
 
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("vendor", ["sqlite", "mysql"])
 def test_a_plain_beat_reports_on_other_databases(vendor, tmp_path, request):
     settings = "DATABASES['default']['OPTIONS'] = {'transaction_mode': 'IMMEDIATE'}"

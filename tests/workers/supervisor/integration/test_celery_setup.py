@@ -15,12 +15,10 @@ from tests.support.supervisor.projects import ROOT, UserProject, in_background
 from tests.support.transactions import broker
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 GET = "coordination.counter.get"
 
 
-@pytest.mark.sample(2)
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("options", "task", "queue"),
     [
@@ -104,6 +102,7 @@ print(*ThreadPoolExecutor().submit(lambda: (application.has_broker(), current_ap
 """
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("module", ["models", "wsgi"])
 @pytest.mark.parametrize(
     ("first", "expected"),
@@ -137,7 +136,7 @@ with connection.cursor() as cursor:
 def test_outbox_and_doctor_use_the_second_app_if_the_first_has_no_broker(tmp_path: Path) -> None:
     settings = "COORDINATION['CELERY_OUTBOX'] = True"
     project = UserProject(tmp_path, settings, two_apps(first={}, created_in="models"))
-    project.manage("migrate")
+    project.copy_tables()
 
     sent = project.shell(SAVED_TASKS)
     doctor = project.manage("concord", "doctor")

@@ -12,8 +12,6 @@ from tests.support.environment import lacks
 from tests.support.supervisor.projects import UserProject, in_background
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 UNSHARE = ["unshare", "--map-root-user", "--pid", "--fork", "--kill-child"]
 ENDLESS_IMPORT = """
 import os, signal
@@ -35,6 +33,7 @@ def as_pid_1(tmp_path):
     return start
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(("name", "number"), [("run", signal.SIGTERM), ("sweep", signal.SIGUSR1)])
 def test_orphans_are_reaped_and_a_signal_ends_a_command_that_is_loading(as_pid_1, name, number):
     with as_pid_1(name, {"orders/apps.py": ENDLESS_IMPORT}) as running:

@@ -12,8 +12,6 @@ from tests.support.process_trees import assert_all_exit
 from tests.support.supervisor.projects import UserProject
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 CONSUMERS = """
 import os, pathlib
 from coordination import consumer, queue
@@ -31,7 +29,7 @@ PUBLISH = "from coordination import queue; queue('orders').publish('sent')"
 
 def test_concord_run_runs_each_declared_consumer(tmp_path):
     project = UserProject(tmp_path, files={"orders/consumers.py": CONSUMERS})
-    assert project.manage("migrate").returncode == 0
+    project.copy_tables()
     with project.run("--concurrency=9") as supervisor:
         # SQLite has one writer.
         supervisor.wait_for("consuming 'orders' on 'database', concurrency 1, atomic on 'default'")
@@ -65,6 +63,7 @@ def doctor(project):
     return done.stdout + done.stderr
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("source", "is_skipped"),
     [("import a_missing_package", True), ("import a_missing_package" + CONSUMERS, False)],

@@ -9,8 +9,6 @@ from tests.support.process_trees import assert_all_exit
 from tests.support.supervisor.projects import UserProject
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 SETTINGS = """
 import atexit, subprocess, tempfile
 CERTIFICATES = tempfile.TemporaryDirectory(dir=".", prefix="certificates")
@@ -56,6 +54,7 @@ def test_forked_role_is_a_process_of_its_own_and_dies_with_the_supervisor(tmp_pa
     assert running.output.count("loading the settings") == 1
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("settings", "reason"),
     [(THREAD, "started a thread (exporter)"), (CONNECTION, "left a connection open (to ('127")],

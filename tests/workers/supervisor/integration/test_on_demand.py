@@ -17,11 +17,7 @@ from tests.support.process_trees import arguments_of, assert_all_exit
 from tests.support.supervisor.projects import UserProject, in_background
 from tests.support.waiting import until
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(240),
-    pytest.mark.django_db(transaction=True, databases=ALIASES),
-]
+pytestmark = [pytest.mark.timeout(240), pytest.mark.django_db(transaction=True, databases=ALIASES)]
 
 SETTINGS = """
 import environ
@@ -111,9 +107,10 @@ def worker_processes(running):
     return [each for each in running.children() if " worker " in " ".join(arguments_of(each))]
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize(
     ("broker", "options"),
-    [pytest.param("redis", [], marks=pytest.mark.core), ("rabbitmq", ["--no-fork"])],
+    [("redis", []), ("rabbitmq", ["--no-fork"])],
 )
 def test_worker_starts_with_its_first_task_and_never_poses_as_the_sites(make_site, broker, options):
     site = make_site(broker)
@@ -145,6 +142,7 @@ def test_worker_starts_with_its_first_task_and_never_poses_as_the_sites(make_sit
     assert "Traceback" not in running.output
 
 
+@pytest.mark.cases(ci=1, oldest="all")
 @pytest.mark.parametrize("broker", ["redis", "rabbitmq"])
 def test_worker_learns_what_was_revoked_before_and_during_its_start(make_site, broker):
     site = make_site(broker)
@@ -222,6 +220,7 @@ def test_finish_worker_still_starts_for_the_work_that_drains_at_shutdown(make_si
         assert running.process.wait(60) == 0
 
 
+@pytest.mark.cases(oldest="all")
 def test_workers_of_participants_start_at_once_and_never_pose_as_the_sites(make_site):
     site = make_site(settings='COORDINATION["PARTICIPANTS"] = [("*", COORDINATION["NODE"])]')
 

@@ -43,7 +43,7 @@ job.enqueue()
 @pytest.fixture
 def project(tmp_path):
     project = UserProject(tmp_path, SETTINGS, FILES)
-    assert project.manage("migrate").returncode == 0
+    project.copy_tables()
     return project
 
 
@@ -64,8 +64,7 @@ def run_job(project, expected):
     until((project.folder / expected).exists)
 
 
-@pytest.mark.sample(1)
-@pytest.mark.slow
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("command", ["run --only=tasks", "run-tasks", "consume jobs"])
 def test_new_code_runs_after_an_edit_and_after_a_syntax_error(project, command):
     with watch(project, *command.split()) as watcher:
@@ -91,7 +90,6 @@ def test_new_code_runs_after_an_edit_and_after_a_syntax_error(project, command):
     assert watcher.output.count("reloading") == 3
 
 
-@pytest.mark.slow
 def test_killed_watcher_leaves_no_worker(project):
     with watch(project, "run-tasks") as watcher:
         run_job(project, "old")

@@ -11,8 +11,6 @@ from tests.support.supervisor.projects import UserProject
 from tests.support.transactions import broker, ledger
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 POSTGRESQL = """
 import environ
 DATABASES = {
@@ -71,7 +69,6 @@ def outcomes():
     return [outcome for (outcome,) in ledger.execute("default", sql)]
 
 
-@pytest.mark.core
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 @pytest.mark.timeout(240)
 def test_without_a_broker_transactions_of_killed_callers_are_recovered(make_project):

@@ -3,12 +3,8 @@
 import os
 import secrets
 
-import pytest
-
 from tests.support.supervisor.projects import UserProject
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.slow
 
 TASKS = 'TASKS = {"default": {"BACKEND": "coordination.django_tasks.QueueBackend"}}\n'
 WRAPPERS = """
@@ -68,7 +64,7 @@ def test_health_names_a_module_that_only_the_web_process_imports(tmp_path):
         "DEFAULT": "redis",
     }
     project = create(tmp_path, f"COORDINATION = {stores!r}")
-    assert project.manage("migrate").returncode == 0
+    project.copy_tables()
     assert "orders.tasks.templates" in project.manage("concord", "doctor").stdout
     with project.run("--only=sweep") as supervisor:
         supervisor.wait_for("The declarations in orders.jobs do not run")
@@ -77,7 +73,7 @@ def test_health_names_a_module_that_only_the_web_process_imports(tmp_path):
 
 def test_schedule_in_a_consumers_module_can_be_paused(tmp_path):
     project = UserProject(tmp_path, TASKS, {"common.py": WRAPPERS, "orders/consumers.py": SCHEDULE})
-    assert project.manage("migrate").returncode == 0
+    project.copy_tables()
     pause = "import coordination.django_tasks as t\n"
     pause += "print(t.pause_schedule('orders.consumers.clean'))"
     assert project.shell(pause).stdout.strip() == "True"

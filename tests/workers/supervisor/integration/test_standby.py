@@ -16,8 +16,6 @@ from coordination.workers.supervisor.roles import Role, has_role
 from tests.support.dashboard.workers import forget_workers, known
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def queue():
@@ -56,6 +54,7 @@ def broker_url(request):
     return request.getfixturevalue("rabbitmq_url")
 
 
+@pytest.mark.cases(ci=1)
 def test_standby_counts_as_its_role_and_leaves_the_first_task_to_the_worker(
     on_standby, queue, broker_url
 ):

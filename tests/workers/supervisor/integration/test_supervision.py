@@ -10,8 +10,6 @@ from tests.support.process_trees import assert_all_exit
 from tests.support.supervisor.projects import ROOT, in_background
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 PROGRAM = """
 import sys
 from coordination.workers.supervisor.output import LogRelay
@@ -86,6 +84,7 @@ def test_second_signal_kills_without_waiting(supervise):
     assert "killed first" in running.output
 
 
+@pytest.mark.cases(ci=1)
 @pytest.mark.parametrize("kill_guard", [False, True])
 def test_kill_9_of_the_supervisor_leaves_no_descendant(supervise, kill_guard):
     with supervise(first=STUBBORN) as running:

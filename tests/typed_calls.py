@@ -1,30 +1,32 @@
-"""mypy checks the arguments and the result of an enlisted function, and finds misspelt names."""
+"""Right and wrong calls of the public API, which mypy checks. This module never runs.
 
-import os
-import subprocess
-import sys
+An unused `type: ignore` is an error too, so mypy must report exactly the wrong calls.
+"""
 
-import pytest
-
-from tests.released import ROOT
-
-# An unused "ignore" is an error too.
-PROGRAM = """
 from typing import assert_type
-from coordination import TCC, Saga, distributed_transaction, participant
+
+import coordination
+from coordination import TCC, Saga, consumer, distributed_transaction, participant, queue
+from coordination.caches import WriteBackCache, get_cache
+from coordination.django_tasks import cancle  # type: ignore[attr-defined]  # noqa: F401
 from coordination.transactions import Context, Step
+
 
 @participant("place")
 def place(ctx: Context, sku: str) -> dict[str, int]:
     return {}
 
+
 class Charge(Saga):
     retry_on = (ConnectionError,)
+
     def action(self, ctx: Context, order: int) -> str:
         return ""
 
+
 class Hold(TCC):
     def reserve(self, ctx: Context, charge: str) -> None: ...
+
 
 tx = distributed_transaction("checkout")
 order = tx.enlist(place, sku="A")
@@ -40,11 +42,8 @@ tx.enlist(place)  # type: ignore[call-overload]
 tx.enlist(Charge, order="1")  # type: ignore[call-overload]
 tx.enlist(Hold, chrage="1")  # type: ignore[call-overload]
 
-from coordination import consumer, queue
-from coordination import lokc  # type: ignore[attr-defined]
-from coordination.caches import WriteBackCache, get_cache
-from coordination.django_tasks import cancle  # type: ignore[attr-defined]
 
+coordination.lokc("a")  # type: ignore[attr-defined]
 distributed_transaction("a", protocol="saga")
 distributed_transaction("a", protocol="sagaa")  # type: ignore[arg-type]
 consumer("a", pool="processes")
@@ -53,19 +52,3 @@ queue("a").run(print, pool="thread")  # type: ignore[arg-type]
 get_cache().delete_on_commit("a")
 get_cache().delete_on_comit("a")  # type: ignore[attr-defined]
 assert_type(get_cache("a", backend=WriteBackCache), WriteBackCache)
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-def test_mypy_reports_exactly_the_wrong_calls(tmp_path):
-    program = tmp_path / "checkout.py"
-    program.write_text(PROGRAM)
-    command = [sys.executable, "-m", "mypy", str(program)]
-    environment = os.environ | {"DEMO": "1"}
-    done = subprocess.run(
-        command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False
-    )
-
-    assert "1 source file" in done.stdout, done.stderr
-    assert program.name not in done.stdout

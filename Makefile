@@ -44,7 +44,7 @@ setup: $(VENV)/.development ## Create .venv with everything pinned that developm
 up: $(VENV)/.runtime ## Run everything here: servers, web, workers, demo (PORT=8000)
 	@exec $(PYTHON) -m config.up --parent $$PPID
 
-test: test-servers ## Run the static checks and the quick tests on real servers, in about five minutes
+test: test-servers ## Run the static checks and the quick tests on real servers
 	@$(MAKE) --no-print-directory --jobs 2 static-checks quick-tests
 
 test-all: test-servers ## Run the static checks and all tests, or only some tests (TESTS=tests/locks)
@@ -56,7 +56,7 @@ endif
 test-ci-rest: test-servers ## Run the tests of CI that test and matrix leave out
 	$(call BOTH_RUNS,--run ci)
 
-# The ends' usual tests run side by side, which starts fewer servers. Chosen tests take the machine.
+# Two ends run at a time, so that no core idles while one starts or ends. Chosen tests take the machine.
 matrix: test-servers ## Test the wheel on the oldest and newest versions (END=newest TESTS=tests/locks)
 	@$(MAKE) --no-print-directory --keep-going $(if $(TESTS),--jobs 1,--jobs 2 --output-sync) \
 		$(END:%=matrix-%)
@@ -66,7 +66,7 @@ matrix-%:
 ifdef TESTS
 	$(IN_MATRIX); $(call BOTH_RUNS,$(TESTS))
 else
-	$(IN_MATRIX); $(BIN)/pytest --quiet $(PARALLEL) $(if $(filter oldest,$*),-n 2,-n 0) --run $*
+	$(IN_MATRIX); $(BIN)/pytest --quiet $(PARALLEL) -n 2 --run $*
 endif
 
 check: setup static-checks ## Lint, types, import rules and the quick tests without servers

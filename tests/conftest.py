@@ -69,6 +69,9 @@ def _close_connections() -> Iterator[None]:
     """Close Django's connections after a module, which may have killed their server."""
     yield
     connections.close_all()
+    # Django keeps the connection of a removed alias, and a later module may use the same alias.
+    for alias in vars(connections._connections._storage).keys() - connections.settings.keys():
+        del connections[alias]
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -41,10 +41,10 @@ class PausedQueues:
 
     def may_requeue(self, request: Any) -> bool:
         """Return whether a request's queue loses nothing if it is paused and takes that back."""
-        # A virtual host can make a queue a quorum queue without the app's knowledge.
-        if celery_requests.is_return_counted(request):
-            return False
         app = self._consumer.app
+        # A virtual host can make a queue a quorum queue without the app's knowledge.
+        if celery_routes.is_rabbitmq(app) and celery_requests.is_return_counted(request):
+            return False
         return all(celery_routes.outlasts_pause(app, queue) for queue in self._queues_of(request))
 
     def requeue(self, request: Any, using: str, *, number: int) -> None:

@@ -353,6 +353,12 @@ def after_cancelling_queue(consumer: Any, callback: Callable[[str], None]) -> No
     consumer.cancel_task_queue = cancel_task_queue
 
 
+def detach_consumer_tag(kombu_consumer: Any, queue_name: str) -> str | None:
+    """Let kombu subscribe to a queue a second time. Return the tag of the first subscription."""
+    tag: str | None = kombu_consumer._active_tags.pop(queue_name, None)
+    return tag
+
+
 def remember_rate_limits(consumer: Any) -> None:
     """List each bucket with waiting requests in `consumer.concord_buckets`.
 

@@ -235,7 +235,7 @@ def renew_subscription(consumer: Any, queue: Any) -> None:
     """Replace a queue's RabbitMQ consumer, so that unacknowledged messages leave its count."""
     consumed = consumer.task_consumer
     with _own_prefetch_count(consumer):
-        if (old_tag := consumed._active_tags.pop(queue.name, None)) is None:
+        if (old_tag := celery_patches.detach_consumer_tag(consumed, queue.name)) is None:
             return
         first_tag, _, number = old_tag.partition(_RENEWAL)
         new_tag = f"{first_tag}{_RENEWAL}{int(number or 0) + 1}"

@@ -9,6 +9,7 @@ from django.core.cache.backends.base import BaseCache
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.exceptions import InvalidArgument
 from tests.support.caches.backends import Make
+from tests.support.deadlines import GENEROUS_S
 
 
 async def test_single_key_methods(cache: CoherentCache) -> None:
@@ -84,7 +85,8 @@ async def test_bad_input(cache: CoherentCache) -> None:
 
 
 @pytest.mark.cases(ci=1)
-async def test_concurrent_calls_do_not_block_the_event_loop(cache: CoherentCache) -> None:
+async def test_concurrent_calls_do_not_block_the_event_loop(make: Make) -> None:
+    cache = make(options={"DEADLINE": GENEROUS_S})  # which includes the wait for a thread
     keys = [f"key-{number}" for number in range(200)]
     await asyncio.gather(*(cache.aset(key, key) for key in keys))
     assert await asyncio.gather(*(cache.aget(key) for key in keys)) == keys

@@ -100,8 +100,9 @@ def zookeeper() -> tuple[str, str]:
 
 def describe(program: Path) -> str:
     """Return the product, the version and the path of ``postgres`` or ``redis-server``."""
-    product = "PostgreSQL" if program.name == "postgres" else _banner(program).partition(" ")[0]
-    return f"{product} {'.'.join(map(str, _version(program)))} ({program})"
+    banner = _banner(program)
+    product = "PostgreSQL" if program.name == "postgres" else banner.partition(" ")[0]
+    return f"{product} {'.'.join(map(str, _version_in(banner)))} ({program})"
 
 
 def _hint(package: str, *, brew: str) -> str:
@@ -149,7 +150,11 @@ def _wheel(module: str) -> Path | None:
 
 def _version(program: Path) -> tuple[int, ...]:
     """Return the version that a program reports, or (0,) if it does not run."""
-    found = re.search(r"(?:\) |v=)(\d+(?:\.\d+)*)", _banner(program))
+    return _version_in(_banner(program))
+
+
+def _version_in(banner: str) -> tuple[int, ...]:
+    found = re.search(r"(?:\) |v=)(\d+(?:\.\d+)*)", banner)
     return tuple(map(int, found[1].split("."))) if found else (0,)
 
 

@@ -24,8 +24,8 @@ save ""
 maxmemory-policy noeviction
 """
 # Redis 7 keeps its log in a folder with a manifest. The server is also `redis-check-aof`.
-# Valkey 9's rejects its own base file, so it gets only the newest increment. Redis 7.0's cannot get
-# that: it takes a log for a manifest if a key or value begins with "file".
+# Valkey 9's tool rejects a valid base file, so it repairs only the newest increment. Redis's tool
+# needs the manifest: version 7.0 misreads an increment in which a key or value begins with "file".
 # A clean shutdown deletes the pid file. Checking the log then would only prolong the restart.
 _REPAIR_AND_START = """
 if [[ -e redis.pid ]]; then

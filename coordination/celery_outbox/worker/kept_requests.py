@@ -39,7 +39,7 @@ class KeptRequests:
         self._submit = submit
         self._kept: dict[str, deque[Any]] = defaultdict(deque)
         self._extra_prefetch = 0
-        self._queues_to_renew: dict[str, Any] = {}
+        self._queues_to_drain: dict[str, Any] = {}
 
     def has_any(self, using: str) -> bool:
         """Return whether a message waits for this database."""
@@ -63,26 +63,26 @@ class KeptRequests:
         """Forget a connection that has ended. The broker takes its messages back."""
         self._kept.clear()
         self._extra_prefetch = 0
-        self._queues_to_renew.clear()
+        self._queues_to_drain.clear()
 
     def _make_room(self, request: Any) -> None:
-        """Raise the channel's prefetch count, and renew the consumer of a limited queue.
+        """Raise the channel's prefetch count, and replace the consumer of a limited queue.
 
-        RabbitMQ 4 and quorum queues give each consumer a fixed count instead. The worker cannot
-        tell which applies, because RabbitMQ ignores a request for the former without an error.
+        RabbitMQ 4 and quorum queues ignore the raised count without an error, and limit each
+        consumer instead. The worker cannot detect that, so it does both.
         """
         if not celery_requests.prefetch_one_more(self._consumer):
             return
         self._extra_prefetch += 1
         for queue in celery_requests.possible_queues(self._consumer, request, paused=()):
-            if celery_routes.needs_draining(queue) and queue.name not in self._queues_to_renew:
-                self._queues_to_renew[queue.name] = queue
-                self._consumer.call_soon(self._renew, queue.name)
+            if celery_routes.needs_draining(queue) and queue.name not in self._queues_to_drain:
+                self._queues_to_drain[queue.name] = queue
+                self._consumer.call_soon(self._resubscribe, queue.name)
 
-    def _renew(self, name: str) -> None:
-        queue = self._queues_to_renew.pop(name, None)
+    def _resubscribe(self, name: str) -> None:
+        queue = self._queues_to_drain.pop(name, None)
         if queue is not None and not celery_compat.is_shutting_down():
-            celery_requests.renew_subscription(self._consumer, queue)
+            celery_requests.resubscribe(self._consumer, queue)
 
     def _advance(self, using: str) -> None:
         kept = self._kept[using]

@@ -14,8 +14,8 @@ from coordination.connections.celery import compat as celery_compat
 from coordination.connections.celery import patches as celery_patches
 
 _PROCESS_EXITS: Final = (WorkerLostError, SystemExit, KeyboardInterrupt)
-_RENEWAL: Final = "#concord"
-"""Separates a consumer's first tag from the number of its renewed subscription."""
+_TAG_SEPARATOR: Final = "#concord"
+"""Separates a consumer's first tag from the number of its replacement."""
 
 
 @dataclass(slots=True)
@@ -205,7 +205,7 @@ def possible_queues(consumer: Any, request: Any, *, paused: Iterable[Any]) -> li
 
 
 def _first_tag(tag: str) -> str:
-    return tag.partition(_RENEWAL)[0]
+    return tag.partition(_TAG_SEPARATOR)[0]
 
 
 def _receives(queue: Any, exchange: str | None, key: str | None) -> bool:
@@ -231,14 +231,14 @@ def subscribe(consumer: Any, queue: Any) -> None:
         consumer.task_consumer.consume()
 
 
-def renew_subscription(consumer: Any, queue: Any) -> None:
-    """Replace a queue's RabbitMQ consumer, so that unacknowledged messages leave its count."""
+def resubscribe(consumer: Any, queue: Any) -> None:
+    """Replace a queue's RabbitMQ consumer, so that kept messages no longer fill its prefetch."""
     consumed = consumer.task_consumer
     with _own_prefetch_count(consumer):
         if (old_tag := celery_patches.detach_consumer_tag(consumed, queue.name)) is None:
             return
-        first_tag, _, number = old_tag.partition(_RENEWAL)
-        new_tag = f"{first_tag}{_RENEWAL}{int(number or 0) + 1}"
+        first_tag, _, number = old_tag.partition(_TAG_SEPARATOR)
+        new_tag = f"{first_tag}{_TAG_SEPARATOR}{int(number or 0) + 1}"
         # In this order, because an `auto_delete` queue ends with its last consumer.
         consumed._basic_consume(queue, new_tag, no_ack=consumed.no_ack, nowait=False)
         consumed.channel.basic_cancel(old_tag)

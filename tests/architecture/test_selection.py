@@ -180,6 +180,21 @@ def test_misspelt_run_is_an_error(tmp_path):
     assert "test_it.py::test_it: `cases` takes only" in suite.pytest()
 
 
+def test_soak_has_no_parts(marked):
+    assert "cannot be combined with --run" in marked.pytest("--soak", "--run=quick")
+
+
+@pytest.mark.cases(quick="all")
+def test_markers_that_add_cases_to_a_run_are_in_test_modules():
+    """A small run imports only the modules whose text has its marker."""
+    runs = "quick|oldest|newest|valkey"
+    marker = re.compile(rf"pytest\.mark\.(alone|guarantee|cases\([^)]*\b({runs})=)")
+    tests = settings.BASE_DIR / "tests"
+    others = {*tests.rglob("*.py")} - {*tests.rglob("test_*.py")}
+
+    assert [path for path in others if marker.search(path.read_text())] == []
+
+
 @pytest.mark.cases(quick="all")
 def test_workflow_has_a_job_for_each_part_of_ci():
     parts = re.findall(r"(?m)^make (\S+)", (settings.BASE_DIR / ".ci/run").read_text())

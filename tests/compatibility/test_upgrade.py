@@ -286,7 +286,7 @@ def reports(upgrades, version):
 def case(version, *arguments):
     """Return a test's parameters. CI takes the first release and the previous one."""
     first, *_, last = [release for release in RELEASES if release != NEXT]
-    marks = {first: [], last: [pytest.mark.cases(oldest="all")]}.get(version, [pytest.mark.soak])
+    marks = [] if version in (first, last) else [pytest.mark.soak]
     return pytest.param(version, *arguments, marks=marks)
 
 

@@ -46,6 +46,7 @@ def test_page_runs(path, template, tmp_path, request):
         pytest.fail(done.stdout, pytrace=False)
 
 
+@pytest.mark.cases(ci=2)
 @pytest.mark.parametrize(
     ("text", "error"),
     [

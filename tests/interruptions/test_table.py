@@ -61,7 +61,7 @@ def worlds(request, django_db_setup, django_db_blocker):
         yield worlds
 
 
-@pytest.mark.cases(ci=20)
+@pytest.mark.cases(ci=10)
 @pytest.mark.django_db(transaction=True, databases="__all__")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("store", "row", "way"), CELLS)

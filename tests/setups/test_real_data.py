@@ -10,8 +10,7 @@ from redis import Redis
 from coordination.connections.zookeeper.namespace_cleanup import delete_trees
 from coordination.connections.zookeeper.requests import GetChildren, GetData
 from coordination.connections.zookeeper.store import ZooKeeperStore
-from tests.support.connections.own_redis import OwnRedis
-from tests.support.setups.launching import ROOT, Project, migrated_database
+from tests.support.setups.launching import ROOT, migrated_database, new_project
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -81,51 +80,41 @@ def _leave_no_temporary_files(tmp_path, monkeypatch):
 
 
 @contextmanager
-def new_site(folder):
+def outbox_project(folder):
     """Yield a project with the outbox, whose test database needs no migrations."""
-    redis = OwnRedis(folder, "--appendonly", "yes")
-    try:
-        with migrated_database() as database:
-            site = Project(folder, redis.url.removesuffix("/0"), database)
-            site.database["TEST"] = {"MIGRATE": False}
-            site.settings["COORDINATION"]["CELERY_OUTBOX"] = True
-            (folder / "manage.py").write_text(MANAGE)
-            yield site
-    finally:
-        redis.kill()
+    with new_project(folder, migrated_database()) as project:
+        project.database["TEST"] = {"MIGRATE": False}
+        project.settings["COORDINATION"]["CELERY_OUTBOX"] = True
+        (folder / "manage.py").write_text(MANAGE)
+        yield project
 
 
 @pytest.fixture
 def project(tmp_path):
     """Replace the fixture that `all_stores` changes."""
-    with new_site(tmp_path) as site:
-        yield site
-
-
-@pytest.fixture
-def site(project):
-    return project
+    with outbox_project(tmp_path) as project:
+        yield project
 
 
 @pytest.fixture(scope="module")
 def seeded(tmp_path_factory):
     """A site with real data, for the tests that change neither its data nor its stores."""
-    with new_site(tmp_path_factory.mktemp("seeded")) as site:
-        seed(site)
-        yield site
+    with outbox_project(tmp_path_factory.mktemp("seeded")) as project:
+        seed(project)
+        yield project
 
 
-def seed(site):
+def seed(project):
     """Store real data, add an app that uses the stores at start-up, and return all the data."""
-    site.python("-c", SEED)
-    (site.folder / "eager").mkdir()
-    (site.folder / "eager" / "apps.py").write_text(EAGER_APP)
-    site.settings["INSTALLED_APPS"].append("eager")
-    return real_data(site)
+    project.python("-c", SEED)
+    (project.folder / "eager").mkdir()
+    (project.folder / "eager" / "apps.py").write_text(EAGER_APP)
+    project.settings["INSTALLED_APPS"].append("eager")
+    return real_data(project)
 
 
-def real_data(site):
-    return {"database": rows(site.database), "redis": keys(site)}
+def real_data(project):
+    return {"database": rows(project.database), "redis": keys(project)}
 
 
 def rows(database):
@@ -138,8 +127,8 @@ def rows(database):
         return {name: session.execute(f"TABLE {name}").fetchall() for (name,) in tables}
 
 
-def keys(site):
-    server = site.settings["COORDINATION"]["STORES"]["redis"]["LOCATION"].removesuffix("/1")
+def keys(project):
+    server = project.settings["COORDINATION"]["STORES"]["redis"]["LOCATION"].removesuffix("/1")
     found = {}
     for number in range(5):  # the broker, the store and the caches
         with Redis.from_url(f"{server}/{number}") as redis:
@@ -148,8 +137,8 @@ def keys(site):
     return found
 
 
-def django_test(site, *arguments, start_method="fork"):
-    output = site.python("manage.py", start_method, "test", "--noinput", *arguments).stderr
+def django_test(project, *arguments, start_method="fork"):
+    output = project.python("manage.py", start_method, "test", "--noinput", *arguments).stderr
     assert "Traceback" not in output, output
     return output
 
@@ -161,13 +150,16 @@ def test_run_without_a_test_database(seeded):
     assert real_data(seeded) == before
 
 
-def test_run_on_sqlite_without_a_test_database(site):
-    name = str(site.folder / "db.sqlite3")
-    site.settings["DATABASES"]["default"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": name}
-    before = seed(site)
+def test_run_on_sqlite_without_a_test_database(project):
+    name = str(project.folder / "db.sqlite3")
+    project.settings["DATABASES"]["default"] = {
+        "ENGINE": "django.db.backends.sqlite3",
+        "NAME": name,
+    }
+    before = seed(project)
 
-    assert "Ran 4 tests" in django_test(site, *WITHOUT_DATABASE)
-    assert real_data(site) == before
+    assert "Ran 4 tests" in django_test(project, *WITHOUT_DATABASE)
+    assert real_data(project) == before
 
 
 @pytest.mark.cases(ci=1)
@@ -194,19 +186,19 @@ def test_pytest_without_concords_plugin(seeded, arguments):
     assert real_data(seeded) == before
 
 
-def test_second_database_that_no_test_uses(site):
+def test_second_database_that_no_test_uses(project):
     with migrated_database() as ledger:
-        site.settings["DATABASES"]["ledger"] = ledger
-        coordination = site.settings["COORDINATION"]
+        project.settings["DATABASES"]["ledger"] = ledger
+        coordination = project.settings["COORDINATION"]
         coordination["ATOMIC_DATABASES"] = ["default", "ledger"]
         coordination["STORES"]["database"]["USING"] = "ledger"
         coordination["TRANSACTIONS"] = {"USING": "ledger"}
-        site.database["TEST"] = {}
-        before = seed(site), rows(ledger)
+        project.database["TEST"] = {}
+        before = seed(project), rows(ledger)
 
         chosen = (f"{SUITE}.Plain", f"{SUITE}.RolledBack.test_servers_work")
-        assert "Ran 3 tests" in django_test(site, *chosen)
-        assert (real_data(site), rows(ledger)) == before
+        assert "Ran 3 tests" in django_test(project, *chosen)
+        assert (real_data(project), rows(ledger)) == before
 
 
 def test_script_that_sets_django_up_before_it_calls_the_runner(seeded, monkeypatch):
@@ -218,21 +210,23 @@ def test_script_that_sets_django_up_before_it_calls_the_runner(seeded, monkeypat
     assert real_data(seeded) == before
 
 
-def test_opt_out_uses_the_configured_stores(site):
-    before = seed(site)
-    site.isolates_tests = False
+def test_opt_out_uses_the_configured_stores(project):
+    before = seed(project)
+    project.isolates_tests = False
 
-    django_test(site, "eager")
+    django_test(project, "eager")
 
-    assert keys(site) != before["redis"]
+    assert keys(project) != before["redis"]
 
 
 @pytest.mark.usefixtures("all_stores")
-def test_every_store_with_a_prefix_and_a_quorum(site, node):
-    stores = site.settings["COORDINATION"]["STORES"]
+def test_every_store_with_a_prefix_and_a_quorum(project, node):
+    stores = project.settings["COORDINATION"]["STORES"]
     for alias in ("redis", "zookeeper", "rabbitmq"):
         stores[alias]["PREFIX"] = "real-site"
-    site.settings["COORDINATION"]["CONSENSUS"] = {"ACCEPTORS": ["database", "redis", "zookeeper"]}
+    project.settings["COORDINATION"]["CONSENSUS"] = {
+        "ACCEPTORS": ["database", "redis", "zookeeper"]
+    }
     with Redis.from_url(stores["redis"]["LOCATION"]) as redis:
         redis.config_set("appendfsync", "always")
 
@@ -242,18 +236,18 @@ def test_every_store_with_a_prefix_and_a_quorum(site, node):
 
     with closing(ZooKeeperStore("zookeeper", stores["zookeeper"]["LOCATION"])) as zookeeper:
         try:
-            before = seed(site), tree(zookeeper, "/real-site"), topology()
+            before = seed(project), tree(zookeeper, "/real-site"), topology()
 
-            output = django_test(site, SUITE, "--parallel", "2")
-            after = real_data(site), tree(zookeeper, "/real-site"), topology()
+            output = django_test(project, SUITE, "--parallel", "2")
+            after = real_data(project), tree(zookeeper, "/real-site"), topology()
         finally:
             delete_trees(zookeeper, starting_with="real-site")
 
     assert "Ran 9 tests" in output
     assert "cannot vote" not in output
     assert after == before
-    site.settings["INSTALLED_APPS"].remove("eager")
-    assert site.python("-c", COUNT_MAIL).stdout == "1\n"
+    project.settings["INSTALLED_APPS"].remove("eager")
+    assert project.python("-c", COUNT_MAIL).stdout == "1\n"
 
 
 def tree(zookeeper, path):

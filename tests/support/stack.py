@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 
 from config.servers import Servers
 
+#: The checks import most of Concord, which takes up to half of the time of a start.
+WITHOUT_CHECKS = {"CELERY_SKIP_CHECKS": "1"}
 WORKER = (
     "-m",
     "celery",
@@ -31,8 +33,8 @@ COMMANDS: dict[str, tuple[str, ...]] = {
         "finish@%h",
     ),
     "call": (*WORKER, "--queues", "bank.call,celery", "--concurrency", "1", "-n", "call@%h"),
-    "sweep": ("manage.py", "concord", "sweep"),
-    "observe": ("manage.py", "concord", "observe"),
+    "sweep": ("manage.py", "concord", "--skip-checks", "sweep"),
+    "observe": ("manage.py", "concord", "--skip-checks", "observe"),
 }
 
 
@@ -53,9 +55,8 @@ class Stack:
     ) -> None:
         """Run another program of the project under `name`."""
         self.names.append(name)
-        self.servers.run(
-            name, [sys.executable, *command], {**self.environment, **(environment or {})}
-        )
+        variables = {**WITHOUT_CHECKS, **self.environment, **(environment or {})}
+        self.servers.run(name, [sys.executable, *command], variables)
 
     def pid(self, name: str) -> int:
         return self.servers.pid(name)

@@ -92,6 +92,5 @@ def test_other_broker_is_the_same_as_with_plain_celery(request, site):
     assert_same_as_plain_celery(request, site)
 
 
-@pytest.mark.cases(oldest="all")
 def test_untraced_messages_are_the_same_as_with_plain_celery(request):
     assert_same_as_plain_celery(request, UNTRACED)

@@ -9,7 +9,7 @@ from tests.support.waiting import pass_time
 
 pytestmark = [
     pytest.mark.parametrize("broker", ["rabbitmq"]),
-    pytest.mark.cases(oldest=1, newest="all"),
+    pytest.mark.cases(newest="all"),
 ]
 POLICY_EXPIRES_S = 12
 
@@ -59,6 +59,7 @@ def test_paused_queue_outlasts_a_policy_that_deletes_unused_queues(site):
         assert site.settled("expiring", "state, sends") == {("succeeded", 1): 1}
 
 
+@pytest.mark.cases(oldest=1)
 @pytest.mark.parametrize(
     "pool",
     ["prefork", "solo", *(pytest.param(p, marks=pytest.mark.soak) for p in ("threads", "gevent"))],
@@ -105,6 +106,7 @@ def test_worker_keeps_the_messages_of_other_kinds_of_limited_queue(site, kind):
 
 
 @overlapping
+@pytest.mark.cases(oldest=1)
 def test_outage_leaves_each_queue_one_consumer_with_the_workers_prefetch_count(site):
     settings = declared("mixed.kept", **{"x-max-length": 20})
     with DatabaseRoute(site) as route:

@@ -5,9 +5,6 @@ import pytest
 from tests.support.celery_outbox.serializers import OWN_JSON, SEALED
 from tests.support.celery_outbox.site import celery_site
 
-pytestmark = pytest.mark.cases(oldest="all")
-
-
 REJECTED = "ContentDisallowed"
 
 
@@ -34,7 +31,7 @@ def call_concord(site, worker, **settings):
     return call("result.result")
 
 
-@pytest.mark.cases(ci=1)
+@pytest.mark.cases(ci=1, oldest=1)
 @pytest.mark.parametrize("serializer", [SEALED, OWN_JSON])
 def test_task_survives_a_flush_of_the_broker(request, serializer):
     settings = only(serializer)
@@ -55,7 +52,7 @@ def test_task_survives_a_flush_of_the_broker(request, serializer):
         assert site.call(f"app.AsyncResult({task_id!r}).get(60)") == "flushed"
 
 
-@pytest.mark.cases(ci=1)
+@pytest.mark.cases(ci=1, oldest=1)
 @pytest.mark.parametrize(
     ("serializer", "spawns"), [(OWN_JSON, False), (OWN_JSON, True), ("pickle", False)]
 )

@@ -27,7 +27,7 @@ CHANGES = 200
 def observer(environment: dict[str, str]) -> Iterator[subprocess.Popen[bytes]]:
     """Run `manage.py concord observe` in a process that the test kills."""
     running = subprocess.Popen(
-        [sys.executable, "manage.py", "concord", "observe"],
+        [sys.executable, "manage.py", "concord", "--skip-checks", "observe"],
         env=environment,
         cwd=Path(__file__).parents[3],
         stdout=subprocess.DEVNULL,

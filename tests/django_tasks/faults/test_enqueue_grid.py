@@ -92,7 +92,7 @@ CASES = [
 
 
 @pytest.mark.guarantee(name="unique-tasks")
-@pytest.mark.cases(ci=30)
+@pytest.mark.cases(ci=12)
 @pytest.mark.parametrize("cell", CASES)
 def test_tasks_follow_the_callers_transaction(cell, contexts, default_level, settings, tmp_path):
     context = cell.context

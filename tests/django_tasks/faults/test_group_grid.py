@@ -16,7 +16,7 @@ pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 NAMES = [name for name, context in CONTEXTS.items() if not context.abandoned_by]
 
 
-@pytest.mark.cases(ci=6)
+@pytest.mark.cases(ci=3)
 @pytest.mark.parametrize("context", NAMES)
 @pytest.mark.parametrize("setup", ["plain", "pooled-ATOMIC_DATABASES"])
 def test_group_commits_with_the_transaction(

@@ -238,7 +238,7 @@ def holder_for(cell, site, folder):
 
 
 @pytest.mark.guarantee(name="guarded-commit")
-@pytest.mark.cases(ci=100)
+@pytest.mark.cases(ci=60)
 @pytest.mark.parametrize("cell", CASES)
 def test_lock_guards_the_commit(cell, contexts, tickets, settings, tmp_path):
     is_listed = cell.databases == "two" and len(cell.context.databases) == 1

@@ -121,6 +121,7 @@ def differences_from_example(migrated):
         ]
 
 
+@pytest.mark.cases(ci=4)
 @pytest.mark.parametrize(
     ("old", "new"),
     [

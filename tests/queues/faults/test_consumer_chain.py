@@ -19,7 +19,8 @@ from tests.support.waiting import pass_time, until
 
 pytestmark = [pytest.mark.timeout(900), pytest.mark.django_db(transaction=True, databases=ALIASES)]
 
-MESSAGES, VISIBILITY_S = 5_000, 2
+MESSAGES = 5_000 if "SOAK_MINUTES" in os.environ else 2_000
+VISIBILITY_S = 2
 FAULTS = ("kill", "freeze", "kill", "restart", "freeze", "kill")
 
 
@@ -91,7 +92,7 @@ def test_only_atomic_consumers_leave_one_row_for_each_step(
     chain, chance = Chain(using, effects, atomic, tmp_path), random.Random(technology)
     try:
         for number, fault in enumerate(FAULTS, 1):
-            until(lambda n=number: chain.supervise() >= n * 1_200, within_s=300)
+            until(lambda n=number: chain.supervise() >= n * MESSAGES // 4, within_s=300)
             victim = chance.choice(chain.consumers)
             if fault == "kill":
                 victim.kill()

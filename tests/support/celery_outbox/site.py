@@ -24,6 +24,7 @@ from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.process_trees import for_each_existing, kill_tree, status_of
 from tests.support.scratch_databases import drop_database, migrated_template
+from tests.support.stack import WITHOUT_CHECKS
 from tests.support.waiting import until
 
 BROKERS = ("redis", "rabbitmq")
@@ -248,6 +249,7 @@ class CelerySite:
             variables[failpoints.ENVIRONMENT] = str(folder)
         environment = os.environ | {
             **variables,
+            **WITHOUT_CHECKS,
             "DJANGO_SETTINGS_MODULE": "tests.support.celery_outbox.site_settings",
             "SITE_SETTINGS": json.dumps(self._settings | {"COORDINATION": concord} | settings),
             "PYTHONPATH": f"{path}{os.pathsep}{ROOT}",
@@ -263,7 +265,9 @@ class CelerySite:
         return self.start("caller", "-m", module, kind=SiteCaller, **settings)
 
     def sweeper(self, **settings):
-        return self.start("sweeper", "-m", "django", "concord", "sweep", **settings)
+        return self.start(
+            "sweeper", "-m", "django", "concord", "--skip-checks", "sweep", **settings
+        )
 
     def worker(self, queues, *options, pool="prefork", slots=1, prefetch=4, **settings):
         """Start a `celery worker`, without waiting for it."""

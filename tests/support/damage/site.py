@@ -82,7 +82,7 @@ class Site(ExitStack):
         self._stores["damaged"] = getattr(self.store, "setting", stores.StoreTables.setting)
         project = _project(self._folder, **self._settings())
         environment = project.environment | {"DJANGO_SETTINGS_MODULE": "orders.settings"}
-        observe = [sys.executable, "manage.py", "concord", "observe"]
+        observe = [sys.executable, "manage.py", "concord", "--skip-checks", "observe"]
         self._observer = self.enter_context(in_background(observe, self._folder, environment))
         self._client = self.enter_context(
             subprocess.Popen(

@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
 
+from tests.support.stack import WITHOUT_CHECKS
+
 QUEUES = "bank.prepare,bank.finish,bank.decide,bank.call,celery,loyalty"
 
 
@@ -38,5 +40,5 @@ def bank_worker(environment: Mapping[str, str], log: Path) -> Iterator[None]:
     """A Celery worker that serves every queue of the bank; its output goes to a file."""
     worker = ("-m", "celery", "-A", "config", "worker", "-P", "threads", "-c", "4", "-Q", QUEUES)
     # An unread pipe would block the worker once it is full.
-    with log.open("w") as output, running(environment, *worker, output=output):
+    with log.open("w") as output, running(WITHOUT_CHECKS | environment, *worker, output=output):
         yield

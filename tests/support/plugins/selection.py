@@ -21,6 +21,11 @@ def pytest_addoption(parser):
     parser.addoption("--run", choices=RUNS, help="run only this part of .ci/run")
 
 
+def pytest_configure(config):
+    if config.option.soak and config.option.run:
+        raise pytest.UsageError("--soak runs every case, so it cannot be combined with --run.")
+
+
 def pytest_ignore_collect(collection_path, config):
     """Skip a module that gives a small run no case, because importing all of them takes long."""
     run = config.option.run

@@ -4,18 +4,13 @@ import os
 
 import pytest
 
-from tests.support.connections.own_redis import OwnRedis
-from tests.support.setups.launching import Project, migrated_database, new_database
+from tests.support.setups.launching import migrated_database, new_database, new_project
 
 
 @pytest.fixture
 def project(tmp_path):
-    redis = OwnRedis(tmp_path, "--appendonly", "yes")
-    try:
-        with new_database(os.environ["DATABASE_URL"]) as database:
-            yield Project(tmp_path, redis.url.removesuffix("/0"), database)
-    finally:
-        redis.kill()
+    with new_project(tmp_path, new_database(os.environ["DATABASE_URL"])) as project:
+        yield project
 
 
 @pytest.fixture

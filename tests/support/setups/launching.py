@@ -11,6 +11,7 @@ from uuid import uuid4
 
 import django
 
+from tests.support.connections.own_redis import OwnRedis
 from tests.support.scratch_databases import migrated_template, scratch_database
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -136,6 +137,17 @@ class Project:
         finally:
             server.terminate()
             server.wait(60)
+
+
+@contextmanager
+def new_project(folder, database):
+    """Yield a project with its own Redis. `database` is a context manager that creates one."""
+    redis = OwnRedis(folder, "--appendonly", "yes")
+    try:
+        with database as entry:
+            yield Project(folder, redis.url.removesuffix("/0"), entry)
+    finally:
+        redis.kill()
 
 
 def assert_no_failures(failures):

@@ -222,7 +222,7 @@ def test_observe_process_maintains_records_and_verdict(
     own: OwnRedis, process_environment: dict[str, str]
 ) -> None:
     process = subprocess.Popen(
-        [sys.executable, "manage.py", "concord", "observe"],
+        [sys.executable, "manage.py", "concord", "--skip-checks", "observe"],
         env=process_environment | {"REDIS_URL": own.url.removesuffix("/1") + "/0"},
         cwd=Path(__file__).parents[4],
     )

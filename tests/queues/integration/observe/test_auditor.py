@@ -256,7 +256,7 @@ def test_observe_command_samples_projects_audits_and_stops(
     own: OwnRedis, process_environment: dict[str, str]
 ) -> None:
     observer = subprocess.Popen(
-        [sys.executable, "manage.py", "concord", "observe"],
+        [sys.executable, "manage.py", "concord", "--skip-checks", "observe"],
         env=process_environment | {"REDIS_URL": own.url.removesuffix("/1") + "/0"},
         cwd=Path(__file__).parents[4],
     )

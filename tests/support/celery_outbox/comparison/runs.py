@@ -51,7 +51,7 @@ class Run(CelerySite):
         queues = ["celery", *(name for addon in site.addons for name in addon.consumed)]
         if has_concord:
             command = "run" if site.has_observer else "sweep"
-            self.start("concord", "-m", "django", "concord", command, **settings)
+            self.start("concord", "-m", "django", "concord", "--skip-checks", command, **settings)
         self._worker = self.start(
             "worker",
             *_WORKER,

@@ -26,12 +26,21 @@ def install_for_settings() -> None:
     """
     backends = (str(entry.get("BACKEND")) for entry in settings.CACHES.values())
     if not all(backend.startswith(_OTHER_BACKENDS) for backend in backends):
-        install()
+        _install_without_redis()
 
 
 @cache
 def install() -> None:
     """Install the hooks, permanently. Only a process with one of Concord's caches needs them."""
+    from coordination.connections.redis import redis_py_patches
+
+    _install_without_redis()
+    # Any reply may grant a lock of one of the many libraries that are built on redis-py.
+    redis_py_patches.after_each_reply(hand_overs.mark)
+
+
+@cache
+def _install_without_redis() -> None:
     mark = hand_overs.mark
     patches.connect_first(request_started, mark)
     for module in ("django.tasks.signals", "django_tasks.signals"):

@@ -161,7 +161,7 @@ class StoreThreadPools:
         else:
             call = partial(deadlines.run, call, until=until)
             bound = await abind(call) if self._needs_tenant else bind(call)
-        future = self.executor(alias).submit(bound)
+        future = self._submit(alias, bound)
         waiter = _FutureWaiter(future)
         try:
             if not await waiter.wait(until):
@@ -186,7 +186,18 @@ class StoreThreadPools:
 
     def submit[T](self, call: Callable[[], T], *, store: StoreWithDeadline) -> Future[T]:
         """Run `call` in a thread, without waiting for it."""
-        return self.executor(store.alias).submit(bind(call))
+        return self._submit(store.alias, bind(call))
+
+    def _submit[T](self, alias: str, call: Callable[[], T]) -> Future[T]:
+        try:
+            return self.executor(alias).submit(call)
+        except RuntimeError as error:
+            # Python shuts its pools down when the main thread returns, although others go on.
+            if "cannot schedule new futures" not in str(error):
+                raise
+        future: Future[T] = Future()
+        runtime.start_thread(partial(_complete, future, call), f"concord-{self._primitive}-{alias}")
+        return future
 
     def _drop_executors(self) -> None:
         self._executors.clear()
@@ -205,6 +216,14 @@ class StoreThreadPools:
                 alias, ThreadPoolExecutor(self._max_workers, thread_name_prefix=name)
             )
         return self._executors[alias]
+
+
+def _complete[T](future: Future[T], call: Callable[[], T]) -> None:
+    if future.set_running_or_notify_cancel():
+        try:
+            future.set_result(call())
+        except BaseException as error:  # noqa: BLE001 - the caller gets it
+            future.set_exception(error)
 
 
 async def run_in_orm_thread[T](

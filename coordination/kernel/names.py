@@ -1,4 +1,4 @@
-"""Validates the names of locks, counters, queues and nodes, and quotes names inside keys."""
+"""Validates the names of counters, queues and nodes, and quotes names inside keys."""
 
 import re
 from functools import lru_cache
@@ -61,14 +61,19 @@ def validate_name(name: object, *, what: str = "name") -> str:
     """
     text = name if type(name) is str else name_text(name)
     if text is None:
-        raise InvalidName(
-            f"{what} must be a str, an int, a UUID or a path, not {type(name).__name__}: "
-            f"{short_repr(name)}."
-        )
+        raise wrong_type(name, what=what)
     problem = _find_problem(text)
     if problem is not None:
         raise InvalidName(f"{what} {text[:80]!r} {problem}.", name=text[:NAME_BYTES_MAX])
     return text
+
+
+def wrong_type(name: object, *, what: str) -> InvalidName:
+    """Return the error for a value of which `name_text` makes no text."""
+    return InvalidName(
+        f"{what} must be a str, an int, a UUID or a path, not {type(name).__name__}: "
+        f"{short_repr(name)}."
+    )
 
 
 def validate_name_keeping_type(name: object, *, what: str) -> str:

@@ -31,8 +31,11 @@ Such a statement still counts as a write if it embeds one or locks rows, as `WIT
 `SELECT ... FOR UPDATE` do.
 """
 _HARMLESS = READS | {"lock", "listen", "unlisten", "analyze", "describe", "prepare", "deallocate"}
+_HARMLESS |= {"end", "abort"}
 _NAMING_A_TABLE = _COMMON_WRITES | {"merge", "replace"}
 _CHANGING_ROWS = _NAMING_A_TABLE | {"with", "copy"}
+_TRANSACTIONAL = _CHANGING_ROWS | _HARMLESS | {"truncate", "execute", "refresh"}
+"""The statements that PostgreSQL can always run inside a transaction."""
 _TRANSACTION_CONTROL = frozenset({"begin", "start", "commit", "end", "rollback", "abort"})
 _DJANGO_WRITE = re.compile(r'(?:INSERT INTO|UPDATE|DELETE FROM) "(?P<table>\w+)" ')
 _UPDATE_WITHOUT_TABLE = re.compile(r"\b(?:FOR|KEY|DO|THEN)\s+UPDATE\b", re.IGNORECASE)
@@ -89,16 +92,23 @@ def changed_tables(text: str, vendor: str = sql_lexer.POSTGRESQL) -> set[str]:
     return tables
 
 
-def tables_with_changed_rows(text: str, vendor: str) -> set[str]:
-    """Like `changed_tables`, but only for INSERT, UPDATE, DELETE, MERGE, REPLACE and COPY."""
-    if ";" not in text:  # Django's own statements need no scan, and may be long
-        if text.startswith("SELECT"):
+def changed_tables_quickly(text: str, vendor: str) -> set[str]:
+    """Like `changed_tables`, without a scan of Django's own statements, which may be long."""
+    if ";" not in text:
+        if text.startswith("SELECT") and "into" not in text.lower():
             return set()
         if (change := _DJANGO_WRITE.match(text)) is not None:
             return {change["table"].lower()}
+    return changed_tables(text, vendor)
+
+
+def fits_in_transaction(text: str, vendor: str) -> bool:
+    """Return whether each statement is known to do inside a transaction what it does outside."""
+    if ";" not in text and _first_keyword(text) in _COMMON_WRITES:
+        return True
+    known = _TRANSACTIONAL if vendor == sql_lexer.POSTGRESQL else _CHANGING_ROWS | READS
     statements = sql_lexer.split(text, vendor).code.split(";")
-    writing = [each for each in statements if _first_keyword(each) in _CHANGING_ROWS]
-    return changed_tables(";".join(writing), vendor)
+    return known.issuperset(filter(None, map(_first_keyword, statements)))
 
 
 def controls_transaction(text: str, vendor: str) -> bool:

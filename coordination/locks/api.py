@@ -57,13 +57,12 @@ class LockFunction:
         guard_commits: bool = True,
         **unknown: Never,
     ) -> Lock:
-        r"""Return a distributed lock. The store is not contacted until the lock is acquired.
+        """Return a distributed lock. The store is not contacted until the lock is acquired.
 
         Each duration is a timedelta or seconds, also as a string such as "5".
 
         Args:
-            name: A str, int, UUID or path. Its text is 1 to 200 bytes, without ``{}*\``.
-                `lock(7)` and `lock("7")` are the same lock.
+            name: Any str, or an int, UUID or path. `lock(7)` and `lock("7")` are the same lock.
             ttl: The length of the lease in seconds. Defaults to LOCKS["TTL"].
             wait: Seconds to wait for a busy lock. None waits forever and 0 does not wait.
                 Defaults to LOCKS["WAIT"].

@@ -46,12 +46,14 @@ class Barrier:
             mode=LockMode.PARTY,
             limit=self.parties,
         )
-        self.store = registry.route(ResourceKind.BARRIER, self.name, using=self._options.using)
+        self.store = registry.route(
+            ResourceKind.BARRIER, self.resource.name, using=self._options.using
+        )
         self._locks = lock_store(self.store)
 
     @property
     def name(self) -> str:
-        return self.resource.name
+        return self.resource.given_name
 
     def wait(self, wait: Seconds | None = DEFAULT) -> int:
         """Wait for the other parties and return this caller's order of arrival, starting at 0.

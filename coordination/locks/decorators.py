@@ -129,7 +129,7 @@ def locked[**P](  # noqa: PLR0913
 
     The other options are those of `lock()`. Decorating raises InvalidArgument for bad options, and
     above a decorator that has registered the function, such as `@consumer` or `@receiver`. A call
-    raises InvalidName if its arguments make an invalid name, and the errors of `with lock(…)`.
+    raises InvalidName if its arguments cannot be formatted, and the errors of `with lock(…)`.
     """
     template = name_text(name)
     if template is None:  # a bare `@locked` passes the function here

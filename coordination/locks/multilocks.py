@@ -1,5 +1,6 @@
 """The `multilock()` function: acquires several locks in name order, which prevents deadlocks."""
 
+from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -54,7 +55,7 @@ class MultiGrant:
     @property
     def lost(self) -> str | None:
         """The reason why one of the locks was lost, or None. See `Grant.lost`."""
-        return next((grant.lost for grant in self.grants if grant.lost is not None), None)
+        return next(filter(None, (grant.lost for grant in self.grants)), None)
 
     def ensure_held(self) -> None:
         """Raise LockLost unless all of the locks are still held."""
@@ -108,7 +109,7 @@ class MultiLock(WithStatements[MultiGrant]):
         resources = [validate_resource(ResourceKind.LOCK, name) for name in names]
         if not resources:
             raise InvalidArgument("multilock needs at least one name.")
-        duplicates = {each.name for each in resources if resources.count(each) > 1}
+        duplicates = [each.name for each, count in Counter(resources).items() if count > 1]
         if duplicates:
             raise InvalidArgument(f"multilock was given {min(duplicates)!r} more than once.")
         in_order = sorted(resources, key=lambda each: each.name)
@@ -251,7 +252,7 @@ class MultiLock(WithStatements[MultiGrant]):
 
         Nesting is rejected because only one of the two blocks could release the locks.
         """
-        if self._grant is not None and self._grant.lost is None:
+        if self._grant is not None and not any(each.known_loss for each in self._grant.grants):
             raise InvalidArgument(
                 f"{self._grant!r} is already held by this object. It is not reentrant, so leave "
                 "the outer `with` statement first."

@@ -20,6 +20,7 @@ from coordination.exceptions import InvalidArgument, NotOwner, OutcomeUnknown, S
 from coordination.kernel.reprs import short_repr
 from coordination.locks.api import lock
 from coordination.locks.client.options import validate_resource
+from coordination.locks.core.stored_names import StoredName, is_hashed
 from coordination.locks.core.types import LockInfo, ResourceKind
 from coordination.locks.stores.backends import aliases_in_use, lock_store
 from coordination.security.audit.actions import Action
@@ -47,7 +48,7 @@ def read_lock(kind: str, name: str, *, store: str) -> LockInfo:
     Raises InvalidName for a bad name, InvalidArgument for an unknown kind or store, and
     StoreUnavailable or OutcomeUnknown if the store does not respond.
     """
-    resource = validate_resource(_parse_kind(kind), name)
+    resource = validate_resource(_parse_kind(kind), _as_shown(name))
     return lock_store(registry.route(resource.kind, resource.name, using=store)).info(resource)
 
 
@@ -60,7 +61,7 @@ def request_revoke(expected: ExpectedLockState, *, actor: str, reason: str) -> i
     """
     with _checked_intervention(Action.REVOKE_LOCK, expected, actor, reason) as record:
         count = lock.request_revoke(
-            expected.name,
+            _as_shown(expected.name),
             using=expected.store,
             grace=GRACE_S,
             reason=reason,
@@ -88,7 +89,11 @@ def force_release(expected: ExpectedLockState, *, actor: str, reason: str) -> li
     """
     with _checked_intervention(Action.FORCE_RELEASE_LOCK, expected, actor, reason) as record:
         tokens = lock.force_release(
-            expected.name, using=expected.store, reason=reason, actor=actor, kind=expected.kind
+            _as_shown(expected.name),
+            using=expected.store,
+            reason=reason,
+            actor=actor,
+            kind=expected.kind,
         )
         record.after = {"released_tokens": tokens}
         record.counts = ActionCounts(changed=len(tokens))
@@ -118,6 +123,11 @@ def _checked_intervention(
         require_reason(reason)
         _require_unchanged(expected)
         yield record
+
+
+def _as_shown(name: str) -> str:
+    """Return a name that a page or a command shows, which may be a hashed one."""
+    return StoredName(name) if is_hashed(name) else name
 
 
 def _require_unchanged(expected: ExpectedLockState) -> None:

@@ -16,9 +16,11 @@ from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.state import ProjectState
 from django.db.models.signals import post_migrate, pre_migrate
 
-from coordination.connections.django_db import patches
+from coordination.connections.django_db import guard_scopes, patches
 from coordination.routers import LABEL
 from coordination.runtime import testmode
+
+_LOCK_TABLES = {"concord_lock", "concord_lock_answer", "concord_lock_claim", "concord_lock_floor"}
 
 # TRUNCATE replaces the files of a table and of all its indexes, even if the table is empty. Concord
 # has several times as many of those as a new project, and a test uses few or none.
@@ -48,7 +50,7 @@ END $flush$;"""
 
 def install(app_config: AppConfig) -> None:
     """Register the hooks of this module. Call it when the app is ready."""
-    patches.replace_plain_truncate(_truncate_used_tables)
+    patches.replace_plain_truncate(_truncate_used_tables, choose=_without_held_locks)
     pre_migrate.connect(_restore_event_table, sender=app_config)
     post_migrate.connect(_create_functions, sender=app_config)
 
@@ -92,6 +94,13 @@ def _sql_operations() -> Iterator[migrations.RunPython | migrations.RunSQL]:
             for operation in import_module(f"{package.__name__}.{name}").Migration.operations:
                 if isinstance(operation, migrations.RunPython | migrations.RunSQL):
                     yield operation
+
+
+def _without_held_locks(tables: list[str]) -> list[str]:
+    """Spare the locks' tables in a flush inside `with lock()`, which would remove its own lock."""
+    if any(scope.is_open and not scope.is_explicit for scope in guard_scopes.current()):
+        return [table for table in tables if table not in _LOCK_TABLES]
+    return tables
 
 
 def _truncate_used_tables(connection: BaseDatabaseWrapper, tables: Sequence[str]) -> str | None:

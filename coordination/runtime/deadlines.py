@@ -16,6 +16,8 @@ from coordination.runtime import clock
 
 CLEANUP_S = 1.5
 """Seconds that all clean-up of a call may take after its deadline. The manual promises two."""
+LEAST_WAIT_S = 0.3
+"""How long a server gets for each reply under `run_excusing_stalls`."""
 
 
 @dataclass(slots=True)
@@ -28,6 +30,7 @@ class _Deadline:
 
 _NONE = _Deadline(math.inf, math.inf)
 _current: ContextVar[_Deadline] = ContextVar("coordination_deadline", default=_NONE)
+_excuses_stalls: ContextVar[bool] = ContextVar("coordination_excuses_stalls", default=False)
 
 
 def run[T](call: Callable[[], T], *, until: float) -> T:
@@ -64,6 +67,24 @@ def run_project_code[T](call: Callable[[], T]) -> T:
     finally:
         if (now := clock.monotonic()) > deadline.at:
             deadline.at = deadline.cleanup_at = now + CLEANUP_S
+
+
+def run_excusing_stalls[T](call: Callable[[], T]) -> T:
+    """Run a call that gets or keeps a lease, and give the server `LEAST_WAIT_S` for each reply.
+
+    The thread may spend the whole deadline waiting for the GIL, which is no fault of the server.
+    """
+    previous = _excuses_stalls.get()
+    try:
+        _excuses_stalls.set(True)
+        return call()
+    finally:
+        _excuses_stalls.set(previous)
+
+
+def least_wait_s() -> float:
+    """Return how long the current call waits for a reply, even if its deadline has passed."""
+    return LEAST_WAIT_S if _excuses_stalls.get() else 0.0
 
 
 def is_over() -> bool:

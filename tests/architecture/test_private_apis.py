@@ -138,6 +138,8 @@ PRIVATE = {
 OF_PYTHON = {
     "_thread:RLock": "_is_owned",
     "asyncio": "_get_running_loop _set_running_loop",
+    "asyncio.futures": "_chain_future",
+    "asyncio:Task": "_asyncio_awaited_by",
     "asyncio:BaseEventLoop": "self._asyncgens self._default_executor self._ready self._scheduled",
     "atexit": "_clear _run_exitfuncs",
     "importlib._bootstrap": "_handle_fromlist _module_locks",

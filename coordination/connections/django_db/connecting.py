@@ -112,7 +112,7 @@ class DeadlineDriver:
 
     def connect(self, conninfo: str = "", **params: Any) -> psycopg.Connection[Any]:
         """Like `psycopg.connect`, with a deadline that also covers the setup statements."""
-        left_s = self.until - clock.monotonic()
+        left_s = max(deadlines.least_wait_s(), self.until - clock.monotonic())
         if left_s <= 0:
             raise StatementTimeout(NO_TIME_LEFT)
         if self.connection_class is not None:

@@ -40,6 +40,8 @@ class Scope(Protocol):
     """Whether it was cancelled or has timed out, so that its work may go on without the lock."""
     has_failed: bool
     """Whether it is async code that has ended with any exception."""
+    first_lock: int
+    """The hash of its first lock's name, by which a later `acquire()` finds it."""
     anchors: Sequence[Anchor]
     """The generators and exit stacks in which it has begun, innermost first."""
 
@@ -51,6 +53,9 @@ class Scope(Protocol):
 
     def refuse_if_released(self, connection: Any) -> None:
         """Keep the connection's transaction from committing if the lock was released."""
+
+    def check_holders(self) -> None:
+        """Ask the store whether the lock is still held, so that `require_held` knows."""
 
     def require_held(self, *, may_have_lapsed: bool) -> None:
         """Raise CommitRefused if the lock is known to be lost."""
@@ -112,9 +117,9 @@ def leave(scope: Scope) -> None:
     _remove_anchors(scope)
 
 
-def explicit() -> list[Scope]:
-    """Return the context's scopes of `acquire()` calls."""
-    return [each for each in _scopes.get() if each.is_explicit]
+def explicit(first_lock: int) -> list[Scope]:
+    """Return the context's scopes of `acquire()` calls that have this `first_lock`."""
+    return [each for each in _scopes.get() if each.first_lock == first_lock and each.is_explicit]
 
 
 def has_gathered_task(scope: Scope) -> bool:
@@ -196,13 +201,15 @@ def attach(connection: Any) -> None:
             scope.refuse_if_released(connection)
 
 
-def require_held(*, may_have_lapsed: bool) -> None:
+def require_held(*, may_have_lapsed: bool, asks_store: bool = False) -> None:
     """Raise CommitRefused if a lock around the current code is known to be lost.
 
     With `may_have_lapsed`, a lease that has merely run out is left to the commit.
     """
     for scope in current():
         if scope.is_open or _is_abandoned(scope):
+            if asks_store:
+                scope.check_holders()
             scope.require_held(may_have_lapsed=may_have_lapsed)
 
 
@@ -271,7 +278,9 @@ def _remove_anchors(scope: Scope) -> None:
 
 
 def _without(scope: Scope) -> tuple[Scope, ...]:
-    others = [other for other in _scopes.get() if other is not scope]
+    others = list(_scopes.get())
+    if scope in others:  # faster than a comprehension, for thousands of locks
+        others.remove(scope)
     while others and not others[-1].is_open and not _is_abandoned(others[-1]):
         others.pop()  # it has ended in the context from which this one was copied
     return tuple(others)

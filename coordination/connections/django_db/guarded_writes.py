@@ -27,10 +27,11 @@ def install() -> None:
 
 def _execute(execute: Callable[[], Any], cursor: Any, sql: object, _is_many: bool) -> Any:
     connection = cursor.db
-    if not _needs_guard(connection, sql):
+    if (text := _guarded_text(connection, sql)) is None:
         return execute()
-    if not _can_begin(connection, stray_writes.sql_text(sql)):
-        guard_scopes.require_held(may_have_lapsed=False)
+    fits = sql_write_detection.fits_in_transaction(text, connection.vendor)
+    if not (fits and _can_begin(connection, text)):
+        guard_scopes.require_held(may_have_lapsed=False, asks_store=not fits)
         return execute()
     with close_if_left_open(connection.alias), _as_in_autocommit(connection):
         # The log has the statement itself, because Django records it further out.
@@ -53,20 +54,20 @@ def _execute_in_transaction(execute: Callable[[], Any], connection: Any) -> Any:
 
 def _check_driver_call(connection: Any, sql: object) -> None:
     # The caller goes on using the statement after this call, so no transaction can enclose it.
-    if _needs_guard(connection, sql):
+    if _guarded_text(connection, sql) is not None:
         guard_scopes.require_held(may_have_lapsed=False)
 
 
-def _needs_guard(connection: Any, sql: object) -> bool:
-    """Return whether the statement commits a write of the project's under a lock."""
+def _guarded_text(connection: Any, sql: object) -> str | None:
+    """Return the statement if it may commit a write of the project's under a lock."""
     if not guard_scopes.may_be_guarded():
-        return False
+        return None
     is_autocommit = connection.autocommit and not connection.in_atomic_block
     if not (is_autocommit or testcase.wraps_directly(connection)):
-        return False
-    text = stray_writes.sql_text(sql)
-    tables = sql_write_detection.tables_with_changed_rows(text, connection.vendor)
-    return stray_writes.has_project_table(tables) and guard_scopes.is_guarded()
+        return None
+    text = stray_writes.sql_text(sql, connection)
+    tables = sql_write_detection.changed_tables_quickly(text, connection.vendor)
+    return text if stray_writes.has_project_table(tables) and guard_scopes.is_guarded() else None
 
 
 def _can_begin(connection: Any, text: str) -> bool:

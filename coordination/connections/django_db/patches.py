@@ -663,11 +663,16 @@ def override_allow_migrate(decide: Callable[..., bool | None]) -> None:
 
 
 @cache
-def replace_plain_truncate(build: Callable[[BaseDatabaseWrapper, list[str]], str | None]) -> None:
+def replace_plain_truncate(
+    build: Callable[[BaseDatabaseWrapper, list[str]], str | None],
+    *,
+    choose: Callable[[list[str]], list[str]],
+) -> None:
     """Let `build(connection, tables)` replace the statement of a PostgreSQL flush, permanently.
 
     Django has no hook for the flush that ends a `TransactionTestCase` test. Its own statement stays
     if `build` returns None, or if the flush cascades or resets sequences, like `manage.py flush`.
+    Either statement empties only the tables that `choose(tables)` returns.
     """
     # Before Django has imported its models, this import would be circular.
     from django.db.backends.postgresql.operations import DatabaseOperations
@@ -677,6 +682,7 @@ def replace_plain_truncate(build: Callable[[BaseDatabaseWrapper, list[str]], str
 
     @wraps(original)
     def sql_flush(self: Any, style: Any, tables: list[str], **options: bool) -> Any:
+        tables = choose(tables)
         statement = None if any(options.values()) else build(self.connection, tables)
         return [statement] if statement else original(self, style, tables, **options)
 

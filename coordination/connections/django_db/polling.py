@@ -9,7 +9,7 @@ from psycopg.waiting import Ready, Wait
 
 from coordination.connections import psycopg_patches
 from coordination.connections.django_db import slow_waits
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 
 NO_TIME_LEFT = "the call's deadline has passed"
 
@@ -26,6 +26,7 @@ def poll_until(
     `aliases` are the databases for which `slow_waits` learns of a long wait.
     """
     started = clock.monotonic()
+    deadline = max(deadline, started + deadlines.least_wait_s())
     while aliases and deadline - clock.monotonic() > slow_waits.SLOW_S:
         if ready := poll.poll(slow_waits.SLOW_S * 1000):
             return ready

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, NoReturn
 
+import psycopg.sql
 from django.core.cache import caches
 from django.core.cache.backends.db import BaseDatabaseCache
 from django.db import DEFAULT_DB_ALIAS, connections
@@ -22,6 +23,7 @@ from coordination.connections.django_db.transaction_events import group_of
 from coordination.kernel import sql_write_detection
 
 _OWN_TABLE_PREFIX = "concord_"
+_UNKNOWN_STATEMENT = "unknown"
 
 _watches: ContextVar[tuple[WriteWatch, ...]] = ContextVar("concord_write_watches", default=())
 
@@ -150,11 +152,17 @@ def has_project_table(tables: set[str]) -> bool:
     return bool(tables and tables - cache_tables())
 
 
-def sql_text(text: Any) -> str:
-    """Return the SQL as a str. psycopg also accepts bytes and composed objects."""
-    if isinstance(text, bytes):
-        return text.decode(errors="replace")
-    return text if isinstance(text, str) else str(text.as_string(None))
+def sql_text(query: Any, connection: Any) -> str:
+    """Return any query that psycopg accepts as a str. One that cannot be rendered is a write."""
+    if isinstance(query, str):
+        return query
+    if isinstance(query, bytes):
+        return query.decode(errors="replace")
+    session = patches.session_of(connection) if connection.vendor == "postgresql" else None
+    try:
+        return psycopg.sql.as_string(query, session)
+    except Exception:  # noqa: BLE001 - the driver reports it, whatever an adapter raises
+        return _UNKNOWN_STATEMENT
 
 
 def _check_statement(connection: Any, sql: object) -> None:
@@ -167,4 +175,5 @@ def _changes_data(connection: Any, sql: object) -> bool:
     """Return whether a statement changes more than caches and Concord's own records."""
     if sql is None:  # a stored procedure
         return True
-    return has_project_table(sql_write_detection.changed_tables(sql_text(sql), connection.vendor))
+    text = sql_text(sql, connection)
+    return has_project_table(sql_write_detection.changed_tables(text, connection.vendor))

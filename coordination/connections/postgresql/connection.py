@@ -10,7 +10,9 @@ import math
 import os
 import secrets
 import select
+import weakref
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 import psycopg
 from psycopg import pq
@@ -70,6 +72,9 @@ class PostgreSQLConnection:
         self._poll.register(self._pgconn.socket, select.POLLIN)
         self.behind_pooler = session.behind_pooler
         self._planner = PlannerSettings(behind_pooler=self.behind_pooler)
+        self.keeper: weakref.ref[Any] | None = None
+        """The `KeptSession` that has last kept this connection's session."""
+        self.is_closed = False
 
     def usable(self) -> bool:
         """Return whether the connection is idle and has nothing to read, not even an EOF."""
@@ -157,8 +162,12 @@ class PostgreSQLConnection:
             raise PostgreSQLConnectionLost(one_line(error)) from error
 
     def close(self) -> None:
-        """Close the connection. Does nothing if it is already closed."""
-        if self._pid == os.getpid():  # a forked child must not end its parent's session
+        """Stop using the connection, and end its session unless a `KeptSession` keeps it."""
+        self.is_closed = True
+        keeper = None if self.keeper is None else self.keeper()
+        is_kept = keeper is not None and keeper.connection is self
+        # A forked child must not end its parent's session.
+        if not is_kept and self._pid == os.getpid():
             self._pgconn.finish()
 
     def abandon(self) -> None:

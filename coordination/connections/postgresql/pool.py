@@ -23,6 +23,7 @@ from coordination.connections.postgresql.connection import (
     PostgreSQLConnection,
     PostgreSQLConnectionLost,
 )
+from coordination.connections.postgresql.kept_session import KeptSession
 from coordination.connections.postgresql.process_pool import (
     OPEN_MAX,
     ProcessPool,
@@ -82,12 +83,7 @@ class PostgreSQLPool:
         self._share = SignalSafeSemaphore(SHARE_MAX)
 
     def rows(
-        self,
-        sql: str,
-        params: Params = (),
-        *,
-        deadline_ms: int = DEADLINE_MS,
-        urgent: bool = False,
+        self, sql: str, params: Params = (), *, deadline_ms: int = DEADLINE_MS, urgent: bool = False
     ) -> list[Row]:
         """Run one statement as its own transaction, and return its rows.
 
@@ -100,6 +96,15 @@ class PostgreSQLPool:
             OutcomeUnknown: it was sent, but no reply arrived in time.
             StatementError: one of Concord's SQL functions raised its own error (SQLSTATE CL...).
         """
+        return self.rows_keeping(sql, params, deadline_ms, urgent=urgent, keeps=False)[0]
+
+    def rows_keeping(
+        self, sql: str, params: Params, deadline_ms: int, *, urgent: bool, keeps: bool
+    ) -> tuple[list[Row], KeptSession | None]:
+        """Like `rows`. With `keeps`, also make the statement's session the process's kept one.
+
+        That does not happen behind a pooler, or if the statement returns no row.
+        """
         if isolated_run.current is not None:
             database_bans.check_own_connection(self.alias, renews_lease=urgent)
         until = deadlines.cap(clock.monotonic() + deadline_ms / 1000)
@@ -107,7 +112,7 @@ class PostgreSQLPool:
         lock_wait_ms = self._first_lock_wait_ms
         for _ in range(TRIES):
             try:
-                return self._run(query, values, Loan(urgent, until), lock_wait_ms)
+                return self._run(query, values, Loan(urgent, until), lock_wait_ms, keeps=keeps)
             except StatementError as rejection:
                 if rejection.sqlstate.startswith("CL"):
                     raise
@@ -169,7 +174,7 @@ class PostgreSQLPool:
 
     def drop(self) -> None:
         """Make all later statements of this process on the database use new connections."""
-        drop_all(self.alias)
+        pool_of(self.alias).drop()
 
     def leave_standby(self) -> None:
         """Like `drop`, and try the next server in HOST first."""
@@ -181,7 +186,9 @@ class PostgreSQLPool:
         values: Sequence[bytes | None],
         loan: Loan[PostgreSQLConnection],
         lock_wait_ms: float,
-    ) -> list[Row]:
+        *,
+        keeps: bool,
+    ) -> tuple[list[Row], KeptSession | None]:
         pool = pool_of(self.alias)
         if deadlines.is_over():
             raise self._not_sent(NO_TIME_LEFT)
@@ -195,6 +202,8 @@ class PostgreSQLPool:
             awaits_reply = True
             rows = connection.run(query, values, loan.ends_at, lock_wait_ms)
             awaits_reply = False
+            keeps = keeps and bool(rows) and not connection.behind_pooler
+            kept = pool.keep(connection) if keeps else None
         except StatementError as rejection:
             awaits_reply = False
             if classify(rejection) is ErrorKind.READ_ONLY:
@@ -211,7 +220,7 @@ class PostgreSQLPool:
             finally:
                 if share:
                     share.release()
-        return rows
+        return rows, kept
 
     def _acquire(self, pool: ProcessPool, loan: Loan[PostgreSQLConnection]) -> PostgreSQLConnection:
         try:

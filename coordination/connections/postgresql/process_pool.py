@@ -1,6 +1,7 @@
 """This process's one pool of Concord's own connections to each PostgreSQL database."""
 
 import select
+import weakref
 from collections import deque
 from contextlib import suppress
 from functools import partial
@@ -22,6 +23,7 @@ from coordination.connections.postgresql.connection import (
     PostgreSQLConnectionLost,
 )
 from coordination.connections.postgresql.connection_limits import HAS_SPARE
+from coordination.connections.postgresql.kept_session import KeptSession
 from coordination.connections.postgresql.session import DEADLINE_MS
 from coordination.runtime import clock
 
@@ -52,6 +54,20 @@ class ProcessPool(BoundedPool[PostgreSQLConnection]):
         self._settings: dict[str, Any] = {}
         self.abandoned: deque[AbandonedStatement] = deque()
         """The statements whose callers have stopped waiting. Each still has its connection."""
+        self._kept: weakref.ref[KeptSession] | None = None
+
+    @property
+    def kept(self) -> KeptSession | None:
+        """The session that stays open, while something refers to it."""
+        return None if self._kept is None else self._kept()
+
+    def keep(self, connection: PostgreSQLConnection) -> KeptSession:
+        """Keep the session of a lent connection open, for as long as the result is referenced."""
+        with self._mutex:
+            kept = self.kept or KeptSession()
+            self._kept = weakref.ref(kept)
+            kept.keep(connection)
+        return kept
 
     def connect(self, until: float, *, prepares: bool) -> PostgreSQLConnection:
         """Open a connection. Raises PostgreSQLConnectionLost."""
@@ -83,7 +99,13 @@ class ProcessPool(BoundedPool[PostgreSQLConnection]):
         super().release(loan, reuse=reuse and self._alias not in visits.current().servers)
         # Checked afterwards, so that either this thread or `drop_all` closes the connection.
         if _no_db_connection is not None and _no_db_connection.connection is not None:
-            self.drop()
+            self.close()
+
+    def close(self) -> None:
+        """Like `drop`, and also end the kept session."""
+        if (kept := self.kept) is not None:
+            kept.keep(None)
+        self.drop()
 
     def drop(self) -> None:
         """Close the connections, also those of abandoned statements."""
@@ -148,12 +170,16 @@ def drop_all(using: str | None = None) -> None:
     runtime.check_fork()
     for alias, pool in list(_pools.items()):
         if using in (None, alias):
-            pool.drop()
+            pool.close()
 
 
 def _reset_after_fork() -> None:
     for pool in _pools.values():
-        for connection in pool.disown():
+        inherited = set(pool.disown())
+        # The child's copy of the socket would keep the session open after the parent's death.
+        if (kept := pool.kept) is not None and kept.connection is not None:
+            inherited.add(kept.connection)
+        for connection in inherited:
             connection.abandon()
     _pools.clear()
 

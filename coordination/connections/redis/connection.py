@@ -20,7 +20,7 @@ import redis
 
 from coordination.connections.redis.commands import encode_commands
 from coordination.connections.redis.errors import RedisReplyError
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 from coordination.runtime.finalizers import quiet_at_exit
 
 NO_TIME_LEFT = "the call's deadline has passed"
@@ -78,7 +78,7 @@ class RedisConnection:
     def send(self, data: bytes, until: float) -> None:
         """Write packed commands. Raises RedisConnectionLost unless all is written by ``until``."""
         try:
-            if clock.monotonic() >= until:
+            if clock.monotonic() >= until and not deadlines.least_wait_s():
                 raise TimeoutError
             sent = self._write(data, until) if data else 0
             while sent < len(data):
@@ -194,6 +194,8 @@ class RedisConnection:
         return 0
 
     def _recv(self, until: float) -> bytes:
+        if least_s := deadlines.least_wait_s():
+            until = max(until, clock.monotonic() + least_s)
         while self._is_blocking and until - clock.monotonic() > _RECV_TIMEOUT_S:
             try:
                 return self._socket.recv(_READ_BYTES)

@@ -67,8 +67,10 @@ def read_setting(store: RedisStore, name: str, *, at: str) -> str | None:
     return reply[1].decode() if reply else None
 
 
-def store_problems(store: RedisStore) -> list[str]:
+def store_problems(store: RedisStore, *, for_locks: bool = False) -> list[str]:
     """Return why the store's servers would forget messages, counters and values, with the fixes.
+
+    With `for_locks`, only eviction counts, because a lease is not meant to outlast its server.
 
     A primary that is down must not stop the writes to the others, so this raises StoreUnavailable
     or OutcomeUnknown only if none responds.
@@ -80,7 +82,8 @@ def store_problems(store: RedisStore) -> list[str]:
     for tag in tags:
         read = partial(read_facts, store, at=f"concord:{{{tag}}}:durability")
         try:
-            problems += _problems(deadlines.run(read, until=clock.monotonic() + share_s))
+            facts = deadlines.run(read, until=clock.monotonic() + share_s)
+            problems += _problems(facts, for_locks=for_locks)
         except (StoreUnavailable, OutcomeUnknown) as error:
             failures.append(error)
     if len(failures) == len(tags):
@@ -88,14 +91,14 @@ def store_problems(store: RedisStore) -> list[str]:
     return list(dict.fromkeys(problems))
 
 
-def _problems(facts: DurabilityFacts) -> Iterator[str]:
+def _problems(facts: DurabilityFacts, *, for_locks: bool) -> Iterator[str]:
     # Also `volatile-…`: it evicts the results that keep a retry from being applied twice.
     if facts.eviction_policy not in (None, "noeviction"):
         yield (
             f"It evicts keys (maxmemory-policy {facts.eviction_policy}): put "
             "`maxmemory-policy noeviction` in redis.conf."
         )
-    if facts.appendonly == "no" and facts.is_replicated is False:
+    if facts.appendonly == "no" and facts.is_replicated is False and not for_locks:
         # Changing only the file would make the next start ignore the snapshot, and lose the data.
         yield (
             "It has neither an append-only file nor a replica: run `CONFIG SET appendonly yes` "
@@ -103,12 +106,13 @@ def _problems(facts: DurabilityFacts) -> Iterator[str]:
         )
 
 
-def describe_problems(store: RedisStore, problems: Iterable[str]) -> str:
+def describe_problems(store: RedisStore, problems: Iterable[str], *, for_locks: bool) -> str:
     """Return what is wrong with a store's server, and the ways to fix that."""
     servers = "" if store.is_standalone else " In a cluster, do so for every primary."
+    data = "locks while they are held" if for_locks else "messages, counters and values"
     return (
-        f"The Redis of store {store.alias!r} ({store.address}) can forget messages, counters and "
-        f"values, so Concord does not write them there. {' '.join(problems)}{servers} If losing "
+        f"The Redis of store {store.alias!r} ({store.address}) can forget {data}, so "
+        f"Concord does not write them there. {' '.join(problems)}{servers} If losing "
         f"them is acceptable, write COORDINATION['STORES'][{store.alias!r}] as a dict with "
         '"DURABILITY": "memory".'
     )
@@ -148,14 +152,14 @@ class DurabilityCheck:
 
 
 class StoreDurability(DurabilityCheck):
-    """The check before a store gets a new message, a counter change or a value."""
+    """The check before a store gets a new message, a counter change, a value or a lock."""
 
-    def __init__(self, store: RedisStore | None) -> None:
+    def __init__(self, store: RedisStore | None, *, for_locks: bool = False) -> None:
         """Check the servers of `store`. With None, all writes pass."""
         if store is None:
             super().__init__("", None)
         else:
-            super().__init__(store.alias, partial(_store_error, store))
+            super().__init__(store.alias, partial(_store_error, store, for_locks=for_locks))
         self._paused_until = 0.0
 
     def verify_if_reachable(self) -> None:
@@ -184,6 +188,6 @@ class StoreDurability(DurabilityCheck):
 UNCHECKED: Final = StoreDurability(None)
 
 
-def _store_error(store: RedisStore) -> str | None:
-    problems = store_problems(store)
-    return describe_problems(store, problems) if problems else None
+def _store_error(store: RedisStore, *, for_locks: bool) -> str | None:
+    problems = store_problems(store, for_locks=for_locks)
+    return describe_problems(store, problems, for_locks=for_locks) if problems else None

@@ -3,7 +3,7 @@
 import socket
 from typing import Any
 
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 
 _LAST_LOOK_S = 0.001
 """A reply that has arrived counts also after the deadline, as the process may have stalled."""
@@ -43,4 +43,5 @@ class HandshakeSocket:
         return next((line[1:] for line in lines if line[:1] == "-" and str(error) in line), None)
 
     def _limit(self) -> None:
-        self.raw.settimeout(max(self._until - clock.monotonic(), _LAST_LOOK_S))
+        left_s = self._until - clock.monotonic()
+        self.raw.settimeout(max(left_s, deadlines.least_wait_s(), _LAST_LOOK_S))

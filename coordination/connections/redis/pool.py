@@ -13,7 +13,7 @@ from coordination.connections.redis.connection import (
 )
 from coordination.connections.redis.errors import RedisReplyError
 from coordination.connections.redis.opener import RedisOpener
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 
 IDLE_MAX = 32
 
@@ -110,7 +110,8 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
     def _open_with(
         self, opener: RedisOpener, server: Address | None, until: float
     ) -> RedisConnection:
-        timeout_s = min(until - clock.monotonic(), self._connect_ms / 1000)
+        left_s = max(deadlines.least_wait_s(), until - clock.monotonic())
+        timeout_s = min(left_s, self._connect_ms / 1000)
         if timeout_s <= 0:
             raise RedisConnectionLost(describe_failure(TimeoutError(), "connecting"))
         connection = opener.open(server, timeout_s=timeout_s, until=until)

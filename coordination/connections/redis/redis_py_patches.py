@@ -1,13 +1,15 @@
-"""Every change that Concord makes to redis-py, all on its own pools and connections.
+"""Every change that Concord makes to redis-py.
 
-This needs one private name of redis-py, the method `_connect()` that returns a connection's socket.
+Concord's own pools and connections need one private name of redis-py, the method `_connect()` that
+returns a connection's socket.
 """
 
 from collections.abc import Callable
-from functools import partial
+from functools import partial, wraps
 from typing import Any, Final
 
 import redis
+import redis.asyncio.connection
 
 from coordination.connections.redis.connection import RedisConnection, RedisConnectionLost
 from coordination.connections.redis.handshake_socket import HandshakeSocket
@@ -68,3 +70,30 @@ class ConnectAttempt:
 def _release(pool: Any, connection: Any) -> None:
     connection.disconnect()
     pool.release(connection)
+
+
+def after_each_reply(note: Callable[[], None]) -> None:
+    """Call `note()` whenever one of the project's own redis-py clients has read a reply."""
+    connections: Any = redis.connection.AbstractConnection
+    read = connections.read_response
+
+    @wraps(read)
+    def read_response(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return read(self, *args, **kwargs)
+        finally:
+            if not isinstance(self._sock, HandshakeSocket):
+                note()
+
+    async_connections: Any = redis.asyncio.connection.AbstractConnection
+    aread = async_connections.read_response
+
+    @wraps(aread)
+    async def aread_response(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return await aread(self, *args, **kwargs)
+        finally:
+            note()
+
+    connections.read_response = read_response
+    async_connections.read_response = aread_response

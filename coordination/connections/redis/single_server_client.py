@@ -18,7 +18,7 @@ from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
 )
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 
 
 class RedisServer:
@@ -139,7 +139,7 @@ class RedisServer:
     def _acquire(self, commands: Sequence[Command], until: float) -> RedisConnection:
         """Return a connection for `commands`, or raise an error that says they were not sent."""
         try:
-            if clock.monotonic() >= until:
+            if clock.monotonic() >= until and not deadlines.least_wait_s():
                 raise RedisConnectionLost(NO_TIME_LEFT)
             return self.pool.acquire(until)
         except RedisConnectionLost as lost:

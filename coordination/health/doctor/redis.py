@@ -36,7 +36,7 @@ def probe(alias: str) -> Probe:
         servers = info_by_server(store)
         messages = (
             *_check_servers(alias, servers),
-            *check_durability(store, servers.values()),
+            *check_durability(store),
             *_check_log_repair(store, servers),
             *_check_channels(store),
             *_check_keys(store),

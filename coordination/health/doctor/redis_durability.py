@@ -1,47 +1,41 @@
-"""Report a Redis store that would reject the data that the settings send to it, or evict locks."""
+"""Report a Redis store that would reject the data that the settings send to it."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
-from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
+from django.core.checks import CheckMessage, Error
 
 from coordination import conf, registry
 from coordination.connections.backend_settings import task_entries
 from coordination.connections.redis.durability import describe_problems, store_problems
-from coordination.connections.redis.server_info import ServerInfo
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import InvalidArgument
 from coordination.runtime import testmode
 
 _DATA = {"queue": "messages", "counter": "counters", "optimistic": "optimistic values"}
+_LOCKS = {kind: f"{kind}s" for kind in ("lock", "semaphore", "election", "barrier")}
 
 
-def check_durability(store: RedisStore, servers: Iterable[ServerInfo]) -> Iterator[CheckMessage]:
+def check_durability(store: RedisStore) -> Iterator[CheckMessage]:
     """Check a store's servers. Raises StoreUnavailable or OutcomeUnknown if none responds."""
     if registry.settings_of(store.alias).is_memory_enough or testmode.active():
         return
-    if (problems := store_problems(store)) and (uses := list(_uses(store))):
+    data = [*_uses(store, _DATA), *_tasks(store)]
+    uses = data or list(_uses(store, _LOCKS))
+    if uses and (problems := store_problems(store, for_locks=not data)):
         yield Error(
-            describe_problems(store, problems),
-            hint=f"The settings send it {'; '.join(uses)}. If you need this Redis only for locks "
-            "or rate limits, send that data to a database store instead.",
+            describe_problems(store, problems, for_locks=not data),
+            hint=f"The settings send it {'; '.join(uses)}. If you need this Redis only for other "
+            "purposes, such as rate limits, send that data to a database store instead.",
             id="concord.E138",
         )
-    elif any(facts.get("maxmemory_policy", "noeviction") != "noeviction" for facts in servers):
-        yield Warning(
-            f"The store {store.alias!r} evicts keys when memory runs low, and so can give a held "
-            "lock to a second caller.",
-            hint="Set maxmemory-policy to noeviction. If the store has no locks, or you accept "
-            'that, add "DURABILITY": "memory" to it.',
-            id="concord.W125",
-        )
 
 
-def _uses(store: RedisStore) -> Iterator[str]:
+def _uses(store: RedisStore, kinds: Mapping[str, str]) -> Iterator[str]:
     """Yield the data that reaches the store without `using=`, and the setting that sends it."""
     settings = conf.current()
     by_default = []
-    for primitive, data in _DATA.items():
+    for primitive, data in kinds.items():
         for route in settings.routes:
             if route.primitive != primitive:
                 continue
@@ -55,6 +49,9 @@ def _uses(store: RedisStore) -> Iterator[str]:
             by_default.append(data)
     if by_default and settings.default == store.alias:
         yield f"{', '.join(by_default)} (DEFAULT)"
+
+
+def _tasks(store: RedisStore) -> Iterator[str]:
     for name, entry in task_entries().items():
         using = entry.get("OPTIONS", {}).get("USING")
         with suppress(InvalidArgument):  # a system check reports the unknown alias

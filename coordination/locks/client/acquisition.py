@@ -1,13 +1,14 @@
 """Acquires a lock from a thread: joins the store's wait queue and blocks until it is granted.
 
 A waiter sleeps until a notification or the process's `heartbeat` wakes it, and then polls the
-store. A waiter keeps retrying through a short store outage. A new request during an outage fails at
-once.
+store. It keeps retrying while the store does not respond. Only a new request that the store refuses
+fails at once.
 
 The wait loop is a generator of steps, so that `async_acquisition` shares it.
 """
 
 import logging
+import math
 import sys
 from asyncio import CancelledError
 from collections.abc import Callable, Generator, Iterator
@@ -21,6 +22,7 @@ from coordination.exceptions import (
     CoordinationError,
     Deadlock,
     InvalidArgument,
+    NotSupportedByStore,
     OutcomeUnknown,
     StoreUnavailable,
 )
@@ -28,7 +30,7 @@ from coordination.locks.client.call_limits import limits_of
 from coordination.locks.client.deadlock_detector import MonitoredWaiter, deadlock_detector
 from coordination.locks.client.grant import AbandonedRequest
 from coordination.locks.client.lease_renewal import lease_renewer
-from coordination.locks.client.outages import OutageTracker
+from coordination.locks.client.outages import OutageTracker, is_refusal
 from coordination.locks.client.waiter import LockWaiter, never_cancelled, waiting
 from coordination.locks.core.deadlocks import DeadlockCycle
 from coordination.locks.core.events import TIMED_OUT
@@ -52,7 +54,14 @@ logger = logging.getLogger(__name__)
 WAITER_TTL_MS = 8_000
 """How long the store keeps a waiter's queue position without a heartbeat or poll."""
 
+STALE_REPLY_S = 1.0
+"""The least that a grant lasts in a store that has taken its process for dead."""
+
 WaitSteps = Generator[float | Callable[[int], object], Any, AcquiredLease | None]
+
+
+class GrantMissed(OutcomeUnknown):
+    """The request's grant has ended before its caller has seen it. No work has run under it."""
 
 
 def acquire(
@@ -72,8 +81,8 @@ def acquire(
     lock. With `auto_renew`, this function may return without waiting for the reply to that
     confirmation, because the lease renewal thread reads the reply later.
 
-    If the store fails, a new request raises StoreUnavailable or OutcomeUnknown at once. A request
-    that is already queued first retries for as long as `OutageTracker` allows.
+    Raises StoreUnavailable if the store refuses the new request, the store's error if the wait ends
+    during an outage, and GrantMissed.
     """
     if sys.is_finalizing():
         wait_s = 0  # no thread could wake the waiter, and starting one would hang
@@ -87,9 +96,11 @@ def acquire(
                 deadline_ms=store.deadline_ms,
                 until=until,
             )
-        except OutcomeUnknown as error:
+        except (StoreUnavailable, OutcomeUnknown) as error:
+            if is_refusal(error, store, sent_at=sent_at) or clock.monotonic() >= until:
+                raise
             outage = OutageTracker(request.resource, until=until)
-            reply = outage.first_reply_lost(error, store, sent_at=sent_at)
+            reply = outage.tolerate(error)
         result = require_active(reply, request, store)
         if isinstance(result, Granted):
             return AcquiredLease(result, sent_at)
@@ -110,7 +121,7 @@ def acquire(
             return acquired
         leave_ms = wait.request_ms(store.deadline_ms, at_least_ms=LAST_TRY_MS)
         cancel_request(store, request, deadline_ms=leave_ms)
-    except InvalidArgument:
+    except InvalidArgument, NotSupportedByStore:
         raise  # the store rejected the request, so there is nothing to cancel
     except BaseException as error:
         # The caller is leaving, so the lock must not be granted to this request later.
@@ -142,7 +153,6 @@ def wait_steps(
     waiter.last_poll = None if outage.is_active else first
     while (left_s := outage.until - clock.monotonic()) > 0 and not waiter.is_cancelled():
         yield waiter.plan_sleep(blocked, left_s=left_s, must_poll=outage.is_active)
-        waiter.raise_if_failed()
         # After a failed call, the notification may come from another server with another clock.
         message, latest = waiter.wakeup.take_payload(), waiter.last_poll
         if accept_handover and message and latest is not None:
@@ -193,12 +203,24 @@ def send_acquire(
 
     Return the reply, and the monotonic time just before the call.
     """
+
+    def send(left_ms: int) -> AcquireResult:
+        call = partial(store.acquire, request, waiter_ttl_ms=waiter_ttl_ms, deadline_ms=left_ms)
+        return deadlines.run_excusing_stalls(call)
+
     sent_at = clock.monotonic()
-    reply = retry_if_unknown(
-        lambda left_ms: store.acquire(request, waiter_ttl_ms=waiter_ttl_ms, deadline_ms=left_ms),
-        deadline_ms=deadline_ms,
-    )
+    reply = retry_if_unknown(send, deadline_ms=deadline_ms)
+    if isinstance(reply, Granted) and _may_have_ended(request, age_s=clock.monotonic() - sent_at):
+        sent_at = clock.monotonic()
+        reply = retry_if_unknown(send, deadline_ms=deadline_ms)
     return reply, sent_at
+
+
+def _may_have_ended(request: LockRequest, *, age_s: float) -> bool:
+    """Return whether a grant can have ended while this process was stalled before reading it."""
+    if age_s < STALE_REPLY_S or request.resource.kind is ResourceKind.BARRIER:
+        return False
+    return age_s * 1000 >= (request.grace_ms or request.ttl_ms)
 
 
 def require_active(
@@ -206,17 +228,23 @@ def require_active(
 ) -> Granted | Blocked:
     """Return the store's reply to an acquire call if the request holds the lock or is blocked.
 
-    Raise OutcomeUnknown for a `RequestFinished` reply: the lock was granted, but the grant ended
-    before the reply arrived.
+    Raise GrantMissed for a `RequestFinished` reply.
     """
     if isinstance(result, RequestFinished):
-        raise OutcomeUnknown(
+        raise GrantMissed(
             f"{request.resource} was granted, but the grant ended before the reply arrived. "
             "The caller does not hold the lock and must acquire it again.",
             name=request.name,
             store=store.alias,
         )
     return result
+
+
+def wait_after(missed: GrantMissed, wait: TimedWait, *, was_last_try: bool) -> float | None:
+    """Return how long a new request may wait after a missed grant. With 0, it is the last try."""
+    if was_last_try:
+        raise missed
+    return None if wait.until == math.inf else max(0.0, wait.until - clock.monotonic())
 
 
 def wait_span(

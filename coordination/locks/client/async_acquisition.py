@@ -8,7 +8,12 @@ from contextlib import suppress
 from functools import partial
 from typing import cast
 
-from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
+from coordination.exceptions import (
+    InvalidArgument,
+    NotSupportedByStore,
+    OutcomeUnknown,
+    StoreUnavailable,
+)
 from coordination.locks.client.acquisition import (
     WAITER_TTL_MS,
     WaitSteps,
@@ -22,7 +27,7 @@ from coordination.locks.client.acquisition import (
 )
 from coordination.locks.client.call_limits import limits_of
 from coordination.locks.client.deadlock_detector import deadlock_detector
-from coordination.locks.client.outages import OutageTracker
+from coordination.locks.client.outages import OutageTracker, is_refusal
 from coordination.locks.client.thread_pool import lock_threads
 from coordination.locks.client.waiter import LockWaiter, waiting
 from coordination.locks.core.types import (
@@ -51,9 +56,11 @@ async def acquire(
         try:
             join = partial(send_acquire, store, request, WAITER_TTL_MS if wait_s != 0 else 0)
             reply, sent_at = await limits_of(store).joins.arun(join, store=store, until=wait.until)
-        except OutcomeUnknown as error:
+        except (StoreUnavailable, OutcomeUnknown) as error:
+            if is_refusal(error, store, sent_at=sent_at) or clock.monotonic() >= wait.until:
+                raise
             outage = OutageTracker(request.resource, until=wait.until)
-            reply = outage.first_reply_lost(error, store, sent_at=sent_at)
+            reply = outage.tolerate(error)
         result = require_active(reply, request, store)
         if isinstance(result, Granted):
             return AcquiredLease(result, sent_at)
@@ -72,7 +79,7 @@ async def acquire(
             acquired = await _run_steps(steps, store, waiter, wait)
         if acquired is not None:
             return acquired
-    except InvalidArgument:
+    except InvalidArgument, NotSupportedByStore:
         raise  # the store rejected the request, so there is nothing to cancel
     except BaseException as error:
         is_unsent = outage is None and isinstance(error, StoreUnavailable)

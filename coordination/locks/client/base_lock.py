@@ -9,6 +9,7 @@ from coordination import registry
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import CoordinationError, InvalidArgument, LockTimeout, NotOwner
 from coordination.locks.client import acquisition, async_acquisition, explicit_calls, reuse
+from coordination.locks.client.acquisition import GrantMissed, wait_after
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.locks.client.options import (
@@ -34,7 +35,7 @@ from coordination.locks.core.types import (
 )
 from coordination.locks.stores.backends import lock_store
 from coordination.runtime import clock
-from coordination.runtime.waits import clean_up_if_interrupted
+from coordination.runtime.waits import TimedWait, clean_up_if_interrupted
 
 
 class BaseLock(WithStatements[Grant]):
@@ -54,7 +55,7 @@ class BaseLock(WithStatements[Grant]):
 
     @property
     def name(self) -> str:
-        return self.resource.name
+        return self.resource.given_name
 
     @property
     def grant(self) -> Grant | None:
@@ -73,8 +74,7 @@ class BaseLock(WithStatements[Grant]):
 
         Raises InvalidArgument if this object already holds the lock, and StoreUnavailable or
         OutcomeUnknown if the store fails. A lock that was granted despite the error is released in
-        the background. If the store goes down during the wait, the call keeps retrying for up to
-        30 seconds.
+        the background. If the store does not respond, the call keeps trying until `wait` is over.
         """
         if unknown:
             reject_unknown_options("acquire", unknown, ("wait",))
@@ -101,7 +101,21 @@ class BaseLock(WithStatements[Grant]):
         this thread is reused or upgraded, instead of being waited for.
         """
         require_no_event_loop("acquire", "aacquire")
-        requested_at = clock.monotonic()
+        requested_at, wait, is_last_try = clock.monotonic(), TimedWait(wait_s), False
+        while True:
+            try:
+                return self._request(wait_s, requested_at, is_cancelled, is_with_statement)
+            except GrantMissed as missed:
+                wait_s = wait_after(missed, wait, was_last_try=is_last_try)
+                is_last_try = wait_s == 0
+
+    def _request(
+        self,
+        wait_s: float | None,
+        requested_at: float,
+        is_cancelled: Callable[[], bool],
+        is_with_statement: bool,
+    ) -> Grant | None:
         request = build_request(self.resource, self._options, is_held_here=True)
         # A signal handler can raise in any call, so none may come between a grant and the `return`.
         self._acquiring[request.id] = request
@@ -201,7 +215,15 @@ class BaseLock(WithStatements[Grant]):
         return self._grant
 
     async def _arequest(self, wait_s: float | None) -> Grant | None:
-        requested_at = clock.monotonic()
+        requested_at, wait, is_last_try = clock.monotonic(), TimedWait(wait_s), False
+        while True:
+            try:
+                return await self._arequest_once(wait_s, requested_at)
+            except GrantMissed as missed:
+                wait_s = wait_after(missed, wait, was_last_try=is_last_try)
+                is_last_try = wait_s == 0
+
+    async def _arequest_once(self, wait_s: float | None, requested_at: float) -> Grant | None:
         request = build_request(self.resource, self._options, is_held_here=True)
         self._acquiring[request.id] = request
         try:

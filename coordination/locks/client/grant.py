@@ -3,13 +3,16 @@
 The store expires the lease by its own clock. This process stops trusting the lease slightly
 earlier: it measures the lease on its monotonic clock, starting from before the request was sent.
 
-A store may also end the grant of a process that has no connection; see `liveness`.
+A store may also end the grant of a process that has no connection; see `liveness`. While the store
+is silent, the grant is *unconfirmed*, and a caller that relies on it waits for the store's answer.
 """
 
+import asyncio
 import logging
 import math
 import os
 import sys
+import time
 import weakref
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
@@ -30,6 +33,7 @@ from coordination.locks.core.types import (
     LockRequest,
     ReleaseResult,
     Resource,
+    ResourceKind,
 )
 from coordination.locks.stores.protocol import LockStore
 from coordination.locks.stores.session_loss import on_session_lost
@@ -47,9 +51,10 @@ number of seconds on top.
 """
 TRUSTED_GRACE = 0.9
 """The fraction of `grace_ms` after the store's last reply in which a grant is confirmed."""
-CONFIRM_MS = 1_000
-"""The deadline of the renewal with which a caller finds out whether it still has the lock."""
+ASK_AGAIN_S = 0.1
+"""The pause after the store has not answered about an unconfirmed grant."""
 UNCONFIRMED = "the store did not respond, and may have given the lock to the next waiter"
+EXPIRED = "the lease expired before it was renewed"
 RENEWALS_PER_LEASE = 3
 """A lease is renewed after a third of it has passed, which leaves time for two failed attempts."""
 CONFIRMATION_WAIT_S = 0.25
@@ -139,8 +144,9 @@ class Grant:
         self._hold_until = _hold_deadline(max_hold_ms, since=sent_at)
         self.confirmed_until = math.inf
         """Until when the store cannot take this process for dead, on the monotonic clock."""
-        self._is_store_silent = False
-        self._is_releasing = False
+        self.is_releasing = False
+        self.is_renewing = False
+        """Whether the renewal thread awaits a reply, which may show that the lease goes on."""
         if held.presence is not None:
             self.confirmed_until = sent_at
         elif request.grace_ms is not None:
@@ -165,7 +171,7 @@ class Grant:
 
     @property
     def name(self) -> str:
-        return self.request.name
+        return self.request.resource.given_name
 
     @property
     def owner(self) -> str:
@@ -221,16 +227,25 @@ class Grant:
     def lost(self) -> str | None:
         """The reason why the lock was lost, or None.
 
-        Reading this contacts the store only if that has not replied for seconds.
+        If the store has not replied for seconds, this waits for its answer, until the lease ends.
         """
-        if self.known_loss is None and self.is_unconfirmed:
-            self.stored._confirm()
+        while self.known_loss is None and self.is_unconfirmed and not self.stored._ask_store():
+            time.sleep(ASK_AGAIN_S)
         return self._lost_reason
+
+    async def await_answer(self) -> None:
+        """Wait as `lost` does, without blocking the event loop."""
+        while self.known_loss is None and self.is_unconfirmed:
+            with suppress(CoordinationError):  # no thread was free in time
+                if await thread_pool.in_thread(self.stored._ask_store, store=self.lock_store):
+                    return
+            await asyncio.sleep(ASK_AGAIN_S)
 
     @property
     def is_unconfirmed(self) -> bool:
-        """Whether the store may have taken this process for dead since its last reply."""
-        return clock.monotonic() >= self.confirmed_until and not self._released
+        """Whether the store may have ended the grant since its last reply."""
+        now = clock.monotonic()
+        return (now >= self.confirmed_until or now >= self.trusted_until) and not self._released
 
     @property
     def known_loss(self) -> str | None:
@@ -242,8 +257,8 @@ class Grant:
             and clock.monotonic() >= self.trusted_until
         ):
             self.read_confirmation(timeout_s=0)
-            if clock.monotonic() >= self.trusted_until:
-                self.mark_lost("the lease expired before it was renewed")
+            if not self.is_renewing and clock.monotonic() >= self.trusted_until:
+                self.mark_lost(EXPIRED)
         return self._lost_reason
 
     def ensure_held(self) -> None:
@@ -251,6 +266,13 @@ class Grant:
         if self.released:
             raise self._released_error()
         if (reason := self.lost) is not None:
+            raise self.lost_error(reason)
+
+    def raise_if_lost(self) -> None:
+        """Like `ensure_held()`, but leave an unconfirmed grant to the store's next reply."""
+        if self._released:
+            raise self._released_error()
+        if (reason := self.known_loss) is not None:
             raise self.lost_error(reason)
 
     def renew(self) -> None:
@@ -262,24 +284,39 @@ class Grant:
         require_no_event_loop("renew", "arenew")
         self._renew()
 
-    def _confirm(self) -> None:
-        """Find out whether an unconfirmed grant is held, and else mark it as lost."""
-        # While no other caller can have the lock yet, a prompt answer matters most.
-        margin_s = (self.request.grace_ms or 0) / 1000 * (1 - TRUSTED_GRACE)
-        is_urgent = self._is_store_silent and clock.monotonic() < self.confirmed_until + margin_s
-        if not is_urgent and self.may_be_renewed:
-            with suppress(CoordinationError):
-                deadlines.run_unlimited(partial(self._renew, deadline_ms=CONFIRM_MS))
-        if self.is_unconfirmed:
+    def _ask_store(self) -> bool:
+        """Ask whether an unconfirmed grant is held. Return False if the caller must ask again."""
+        if self.is_releasing:
             self.mark_lost(UNCONFIRMED)
+            return True
+        left_ms = max(ASK_AGAIN_S, self.trusted_until - clock.monotonic()) * 1000
+        renew = partial(
+            self._renew,
+            deadline_ms=min(self.lock_store.deadline_ms, int(left_ms)),
+            extends=self.may_be_renewed,
+        )
+        try:
+            deadlines.run_unlimited(partial(deadlines.run_excusing_stalls, renew))
+        except CoordinationError:
+            if clock.monotonic() >= self.trusted_until:
+                self.mark_lost(EXPIRED)
+            elif self.resource.kind is ResourceKind.ELECTION:
+                self.mark_lost(UNCONFIRMED)
+            return self._lost_reason is not None
+        return True
 
-    def _renew(self, *, deadline_ms: int | None = None) -> None:
-        if self._released:
-            raise self._released_error()
-        if (reason := self.known_loss) is not None:
-            raise self.lost_error(reason)
+    def check_holders(self) -> None:
+        """Find out about a forced release now, instead of at the next renewal."""
+        with suppress(CoordinationError):  # only the store can say that the lock is lost
+            holders = self.lock_store.info(self.resource).holders
+            if all(holder.id != self.request.id for holder in holders):
+                self.mark_removed()
+
+    def _renew(self, *, deadline_ms: int | None = None, extends: bool = True) -> None:
+        self.raise_if_lost()
+        request = self.request if extends else replace(self.request, ttl_ms=1)  # no lease shrinks
         sent_at = clock.monotonic()
-        (held,) = self.lock_store.renew([self.request], deadline_ms=deadline_ms)
+        (held,) = self.lock_store.renew([request], deadline_ms=deadline_ms)
         if isinstance(held, CoordinationError):
             raise held
         if held is None:
@@ -332,7 +369,7 @@ class Grant:
             raise self.not_owner_error("is held by the parent of this forked process")
         if self._loss_confirmed:
             raise self.not_owner_error(f"is no longer held: {self._lost_reason}")
-        self._is_releasing = True
+        self.is_releasing = True
         if self._renewals is not None:
             self._renewals.stop_renewing(self)
         # Release is idempotent: a retry gets the result of the first call.
@@ -344,6 +381,7 @@ class Grant:
         self.read_confirmation(timeout_s=CONFIRMATION_WAIT_S)
         if result is ReleaseResult.RELEASED:
             self._released = True
+            self._drop_presence()
             return
         self.mark_removed()
         raise self.not_owner_error(f"is no longer held: {self._lost_reason}")
@@ -363,7 +401,8 @@ class Grant:
         """Register a callback that receives the reason as soon as the lock is known to be lost.
 
         It runs in the thread that notices the loss, or now if that has happened, and must return
-        quickly. Its exceptions are logged.
+        quickly. Its exceptions are logged. So that it runs before another caller can get the lock,
+        the grant counts as lost once the store has been silent for about two seconds.
         """
         with self._mutex:
             self._lost_callbacks.append(call)
@@ -386,38 +425,37 @@ class Grant:
         # left.
         self.lease_s = lease_s if held.revoked_at_us is None else self.request.ttl_ms / 1000
         self.due_at = sent_at + self.lease_s / RENEWALS_PER_LEASE
-        self._note_reply(sent_at)
-
-    def _note_reply(self, sent_at: float) -> None:
         if (grace_ms := self.request.grace_ms) is not None:
             until = sent_at + grace_ms / 1000 * TRUSTED_GRACE
             self.confirmed_until = max(self.confirmed_until, until)
-            self._is_store_silent = False
 
-    def note_report(self, presence: str | None, *, sent_at: float) -> bool:
+    def _drop_presence(self) -> None:
+        if self._lease.presence is not None:
+            self._lease = replace(self._lease, presence=None)
+
+    def note_report(self, presence: object, *, now: float, until: float) -> bool:
         """Apply the reply to `report_alive()`. Return False if the grant needs a renewal instead.
 
         It does if the store could have removed it before the report arrived.
         """
-        with self._mutex:
-            if presence is None or presence != self._lease.presence or self.is_unconfirmed:
-                return False
-            self._note_reply(sent_at)
+        if presence is None or presence != self._lease.presence or now >= self.confirmed_until:
+            return False
+        self.confirmed_until = until  # without the mutex: a renewal's time is as valid
         return True
 
     def note_silence(self, *, next_reply_by: float) -> None:
         """Record that the store has not responded, and cannot before `next_reply_by`.
 
-        The grant survives that unless its holder asks about it, or has asked to be notified.
+        The grant survives that unless its holder has asked to be notified.
         """
-        self._is_store_silent = True
         if self._lost_callbacks and self.confirmed_until <= next_reply_by:
             self.mark_lost(UNCONFIRMED)
 
-    @property
-    def needs_reports(self) -> bool:
-        """Whether the holder still relies on the grant."""
-        return not self._is_releasing and self.known_loss is None
+    def needs_reports(self, now: float) -> bool:
+        """Return whether the holder still relies on the grant."""
+        if self.is_releasing or self._lost_reason is not None:
+            return False
+        return now < self.trusted_until or self.known_loss is None
 
     def read_confirmation(self, *, timeout_s: float) -> bool:
         """Wait up to `timeout_s` for the store to extend this grant's lease to the full TTL.
@@ -461,12 +499,14 @@ class Grant:
     def mark_removed(self) -> None:
         """Record that the store no longer has this grant, so that there is nothing to release."""
         self._loss_confirmed = True
+        self._drop_presence()
         self.mark_lost("the store no longer has this grant")
 
     @property
     def may_be_renewed(self) -> bool:
         """Whether the lock is still held and `max_hold` has not passed."""
-        return self.needs_reports and clock.monotonic() < self._hold_until
+        now = clock.monotonic()
+        return self.needs_reports(now) and now < self._hold_until
 
     @property
     def needs_release(self) -> bool:

@@ -8,7 +8,6 @@ store no longer has. It runs once a second, and also when a lease that blocks a 
 import logging
 import math
 from collections.abc import Callable, Sequence
-from copy import copy
 from dataclasses import dataclass, field
 from functools import lru_cache
 from weakref import WeakValueDictionary
@@ -46,8 +45,6 @@ class HeartbeatWaiter:
     is_cancelled: Callable[[], bool]
     last_poll: LastPoll | None = None
     """The latest heartbeat or poll that found the request waiting. None after one that failed."""
-    error: CoordinationError | None = None
-    """Set when the store has been down for too long. The wait must end with this error."""
 
 
 @dataclass(slots=True)
@@ -213,25 +210,17 @@ def _handle_error(
 ) -> int:
     """Handle a failed heartbeat, and return the milliseconds until it should be retried.
 
-    During a short store outage, only cancelled waiters are woken. After a long outage or any other
-    error, all waiters are woken so that they can raise the error.
+    During an outage of the store, only cancelled waiters are woken.
     """
-    retry_ms = int(INTERVAL_S * 1000)
     if not isinstance(error, StoreUnavailable | OutcomeUnknown):
         for waiter in waiters:
             waiter.wakeup.notify()  # its own poll raises the error
-        return retry_ms
-    try:
-        retry_ms = outage.tolerate(error).retry_after_ms
-    except StoreUnavailable, OutcomeUnknown:
-        outage.end()
-        for waiter in waiters:
-            waiter.error = copy(error)  # each thread adds its own traceback
+        return int(INTERVAL_S * 1000)
     for waiter in waiters:
         waiter.last_poll = None
-        if waiter.error is not None or waiter.is_cancelled():
+        if waiter.is_cancelled():
             waiter.wakeup.notify()
-    return retry_ms
+    return outage.tolerate(error).retry_after_ms
 
 
 _heartbeats: WeakValueDictionary[tuple[LockStore, int], Heartbeat] = WeakValueDictionary()

@@ -1,4 +1,6 @@
-"""Keeps a lock until its caller has released it, and every transaction attached to it has ended.
+"""Keeps a lock until its caller has released it, and the work that needs it has ended.
+
+That work is each transaction attached to the lock, and each call that still runs in a thread.
 
 The next holder must see this holder's writes, and no transaction may commit after the release.
 While a transaction of this thread keeps the lock, the thread may enter it again. Otherwise the
@@ -9,6 +11,7 @@ import logging
 import threading
 import weakref
 from collections.abc import Callable
+from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final
 
@@ -19,6 +22,7 @@ from coordination.connections.django_db.errors import CommitRefused
 from coordination.connections.django_db.transaction_events import EndCallback
 from coordination.exceptions import CoordinationError
 from coordination.locks.client.grant import Grant
+from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.locks.client.release import release_grant
 from coordination.locks.core.types import Resource
 from coordination.locks.stores.protocol import LockStore
@@ -46,7 +50,7 @@ _LATE_REMEDY: Final = (
 
 
 class Hold:
-    """A grant, and its users: the code that has acquired it, and the guards of transactions."""
+    """A grant, and its users: the code that has acquired it, transactions and thread calls."""
 
     def __init__(self, grant: Grant) -> None:
         self._mutex = runtime.mutex()
@@ -98,6 +102,18 @@ class Hold:
                 self._users.add(guard)
         guard.is_enforced |= is_enforced
         return guard
+
+    def keep_for(self, call: Future[Any]) -> None:
+        """Keep the lock until a call in another thread has returned."""
+        with self._mutex:
+            if self.has_ended or not self.is_wanted:
+                return
+            self._users.add(call)
+        call.add_done_callback(self._end_call)
+
+    def _end_call(self, call: Future[Any]) -> None:
+        if self.finish(call):
+            lease_renewer.release_later(self.grant)  # this may be the event loop's thread
 
     def refuse_transaction(self, connection: Any) -> None:
         """Keep a transaction that has begun after the release from committing."""
@@ -215,7 +231,7 @@ class LockGuard(EndCallback):
         return StoredLease(
             session=session,
             kind=grant.resource.kind,
-            name=grant.name,
+            name=grant.resource.name,
             call=grant.request.id,
             token=grant.token,
         )

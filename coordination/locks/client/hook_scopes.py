@@ -20,6 +20,7 @@ class HookScope:
     is_enforced = True
     is_abandoned = False
     has_failed = False
+    first_lock = 0
 
     def __init__(self, guards: Sequence[LockGuard]) -> None:
         self.anchors: Sequence[Anchor] = ()
@@ -36,6 +37,11 @@ class HookScope:
 
     def refuse_if_released(self, connection: Any) -> None:
         """Do nothing, because a hook cannot be abandoned."""
+
+    def check_holders(self) -> None:
+        for guard in self.guards:
+            if guard.applies:
+                guard.hold.grant.check_holders()
 
     def require_held(self, *, may_have_lapsed: bool) -> None:
         if not may_have_lapsed:

@@ -1,23 +1,31 @@
-"""The background thread that renews this process's leases, in one round trip per store.
+"""The background thread that renews this process's leases, in batches of one round trip each.
 
 Errors never stop the thread, and it never renews a lease past its `max_hold`. A lease that cannot
 be renewed in time is marked as lost.
 """
 
 import logging
+import math
 import sys
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from functools import partial
 from weakref import WeakKeyDictionary
 
 from coordination import runtime
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.locks.client.grant import RENEWALS_PER_LEASE, Grant
 from coordination.locks.client.liveness import reporter_of
+from coordination.locks.core.types import Granted
 from coordination.locks.stores.protocol import LockStore
-from coordination.runtime import clock
+from coordination.runtime import clock, stalls
 
 logger = logging.getLogger(__name__)
 
+BATCH_MAX = 200
+"""The most leases in one call. After a timeout, a store gets smaller batches for a while."""
+EARLY = 0.05
+"""A lease joins a batch if it is due within this fraction of its length, which saves wake-ups."""
 RETRY_S_MAX = 1.0
 DEADLINE_MS_MIN = 100
 RELEASE_DEADLINE_MS = 250
@@ -50,7 +58,9 @@ class LeaseRenewer:
         self._due: WeakKeyDictionary[Grant, float] = WeakKeyDictionary()
         self._to_release: set[Grant] = set()
         """Grants that the thread must release on behalf of their former holders."""
-        self._sleeps_until = 0.0
+        self._sleeps_until = self._idle_at = 0.0
+        self._batch_sizes: WeakKeyDictionary[LockStore, int] = WeakKeyDictionary()
+        self._shortest_lease_s = math.inf
 
     def _has_work(self) -> bool:
         return bool(self._due)
@@ -64,7 +74,15 @@ class LeaseRenewer:
             self._due[grant] = due = grant.due_at
             self._wake(due)
         if grant.request.grace_ms is not None:
-            reporter_of(grant.lock_store).add(grant)
+            reporter_of(grant.lock_store, self._renew_soon).add(grant)
+
+    def _renew_soon(self, grants: Sequence[Grant]) -> None:
+        now = clock.monotonic()
+        with self._thread.mutex:
+            for grant in grants:
+                if self._due.get(grant, now) > now:
+                    self._due[grant] = now
+            self._wake(now)
 
     def release_later(self, grant: Grant) -> None:
         """Release the grant in the background, retrying until the store responds or the lease
@@ -104,7 +122,7 @@ class LeaseRenewer:
         """
         try:
             due = self._await_due()
-            self._renew(due or ())
+            stalls.run_first(partial(self._renew, due or ()))
         except Exception:
             logger.exception("Could not renew lock leases; will retry.")
             return True
@@ -116,17 +134,11 @@ class LeaseRenewer:
         Return None if the renewal thread should exit, for example after an idle period without
         grants.
         """
-        idle = False
+        idle, self._idle_at = False, clock.monotonic()
         with self._thread.mutex:
             while not self._thread.should_stop():
                 now = clock.monotonic()
-                due = [grant for grant, at in list(self._due.items()) if at <= now]
-                if due:
-                    for grant in due:
-                        # Schedule the retry now, in case the renewal fails.
-                        self._due[grant] = now + min(
-                            RETRY_S_MAX, grant.lease_s / (3 * RENEWALS_PER_LEASE)
-                        )
+                if due := self._take_due(now):
                     return due
                 # Keep the planned wake-up time even if that lease has been released. Otherwise
                 # every new lease would have to wake the thread again.
@@ -138,6 +150,28 @@ class LeaseRenewer:
                 elif idle and not self._due:
                     break
             return None
+
+    def _take_due(self, now: float) -> list[Grant]:
+        """Return each store's next batch, with the leases that end first."""
+        planned = list(self._due.items())
+        if all(at > now for _, at in planned):
+            return []
+        stalls.note_wake_up(max(self._idle_at, min(at for _, at in planned)))
+        self._shortest_lease_s = min(grant.lease_s for grant, _ in planned)
+        due = [grant for grant, at in planned if at <= now]
+        due.sort(key=lambda grant: grant.trusted_until)
+        due += [
+            grant
+            for grant, at in planned
+            if now < at == grant.due_at and at - now <= grant.lease_s * EARLY
+        ]
+        taken, sizes, counts = [], dict(self._batch_sizes), Counter[LockStore]()
+        for grant in due:
+            if counts[grant.lock_store] < sizes.get(grant.lock_store, BATCH_MAX):
+                counts[grant.lock_store] += 1
+                taken.append(grant)
+                self._due[grant] = now + _retry_s(grant)  # in case the renewal fails
+        return taken
 
     def _renew(self, due: Iterable[Grant]) -> None:
         by_store: dict[int, tuple[LockStore, list[Grant]]] = {}
@@ -160,14 +194,16 @@ class LeaseRenewer:
             self._renew_on_store(store, grants)
 
     def _renew_on_store(self, store: LockStore, grants: list[Grant]) -> None:
-        sent_at = clock.monotonic()
         # An unresponsive server must not delay the renewals on other stores for long.
-        with self._thread.mutex:
-            shortest_s = min(grant.lease_s for grant in [*self._due, *grants])
-        share_ms = int(shortest_s * 1000) // (2 * RENEWALS_PER_LEASE)
-        deadline_ms = min(store.deadline_ms, max(DEADLINE_MS_MIN, share_ms))
+        share_ms = self._shortest_lease_s * 1000 / (2 * RENEWALS_PER_LEASE)
+        deadline_ms = int(min(store.deadline_ms, max(DEADLINE_MS_MIN, share_ms)))
         try:
+            for grant in grants:
+                grant.is_renewing = True
+            sent_at = clock.monotonic()
             results = store.renew([grant.request for grant in grants], deadline_ms=deadline_ms)
+            for grant, held in zip(grants, results, strict=True):
+                self._apply(grant, held, sent_at=sent_at)
         except CoordinationError as error:
             logger.warning(
                 "Could not renew %d leases on store %s; will retry: %s",
@@ -175,17 +211,38 @@ class LeaseRenewer:
                 store.alias,
                 error,
             )
-            return
-        for grant, held in zip(grants, results, strict=True):
-            if isinstance(held, CoordinationError):
-                logger.warning("Could not renew %r; will retry: %s", grant, held)
-                continue
-            if held is None:
-                grant.mark_removed()
-                self.stop_renewing(grant)
-                continue
+            self._postpone(store, failed=set(grants))
+            if isinstance(error, OutcomeUnknown):
+                self._batch_sizes[store] = max(1, len(grants) // 2)
+        else:
+            self._batch_sizes[store] = min(BATCH_MAX, 2 * self._batch_sizes.get(store, BATCH_MAX))
+        finally:
+            for grant in grants:
+                grant.is_renewing = False
+
+    def _apply(
+        self, grant: Grant, held: Granted | CoordinationError | None, *, sent_at: float
+    ) -> None:
+        if isinstance(held, CoordinationError):
+            logger.warning("Could not renew %r; will retry: %s", grant, held)
+        elif held is not None:
             grant.update_lease(held, sent_at=sent_at)
             self._reschedule(grant)
+        elif not grant.is_releasing:  # else its own release may have removed it
+            grant.mark_removed()
+            self.stop_renewing(grant)
+
+    def _postpone(self, store: LockStore, *, failed: set[Grant]) -> None:
+        """Delay a store's due leases. The failed batch goes last, as one of them may be stuck."""
+        now = clock.monotonic()
+        with self._thread.mutex:
+            for grant, at in list(self._due.items()):
+                if grant.lock_store is not store or grant in self._to_release:
+                    continue
+                if grant in failed:
+                    self._due[grant] = now + _retry_s(grant)
+                elif at <= now:
+                    self._due[grant] = now + _retry_s(grant) / 2
 
     def _reschedule(self, grant: Grant) -> None:
         """Schedule the next renewal of a grant that was just renewed."""
@@ -214,6 +271,10 @@ class LeaseRenewer:
         with self._thread.mutex:
             self._to_release.add(grant)
             self._due[grant] = clock.monotonic() + RELEASE_RETRY_S
+
+
+def _retry_s(grant: Grant) -> float:
+    return min(RETRY_S_MAX, grant.lease_s / (3 * RENEWALS_PER_LEASE))
 
 
 lease_renewer = LeaseRenewer()

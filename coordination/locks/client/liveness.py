@@ -1,15 +1,16 @@
 """The background thread that reports to a store that this process is alive, while it holds locks.
 
 A `PresenceStore` gives a lock to the next waiter soon after the holder's last connection has ended.
-A connection can end at the server alone, so the holder must not rely on noticing that. It relies on
-a grant only for the grace period after the store's last reply, and this thread gets more replies.
+A connection can end at the server alone, so the holder must not rely on noticing that. A grant is
+confirmed only for the grace period after the store's last reply, and this thread gets more replies.
 
 A lock that is held only briefly causes no report. One report covers all of the process's locks.
 """
 
 import logging
-from collections.abc import Sequence
-from contextlib import suppress
+import math
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import cast
 from weakref import WeakSet, WeakValueDictionary
 
@@ -17,7 +18,7 @@ from coordination import runtime
 from coordination.exceptions import CoordinationError
 from coordination.locks.client.grant import TRUSTED_GRACE, Grant
 from coordination.locks.stores.protocol import LockStore, PresenceStore
-from coordination.runtime import clock
+from coordination.runtime import clock, stalls
 
 logger = logging.getLogger(__name__)
 
@@ -27,14 +28,15 @@ INTERVAL = 0.25
 SHORTEST_CALL = 0.05
 """The least time that a call gets, and the pause after a failed one."""
 LONGEST_CALL = 0.6
-RENEWALS_MAX = 500
-"""How many grants one round renews, so that those it has confirmed stay so until the next."""
+
+type RenewSoon = Callable[[Sequence[Grant]], None]
 
 
 class LivenessReporter:
     """Keeps the grants of one store confirmed. Get an instance from `reporter_of()`."""
 
-    def __init__(self, store: PresenceStore) -> None:
+    def __init__(self, store: PresenceStore, renew_soon: RenewSoon) -> None:
+        self._renew_soon = renew_soon
         self._store = store
         self._reset()
         self._thread = runtime.BackgroundThread(
@@ -46,6 +48,7 @@ class LivenessReporter:
         self._grants: WeakSet[Grant] = WeakSet()
         self._grace_s = 0.0
         self._has_failed = False
+        self._added_at = 0.0
 
     def _has_work(self) -> bool:
         return bool(self._grants)
@@ -54,93 +57,71 @@ class LivenessReporter:
         """Keep the grant confirmed until it is released, lost or garbage-collected."""
         self._grace_s = (grant.request.grace_ms or 0) / 1000
         self._grants.add(grant)
+        self._added_at = clock.monotonic()
         self._thread.start()
 
     def _run(self) -> None:
+        stalls.note_wake_up(self._added_at)
         while self._grants and not self._thread.should_stop():
             pause_s = self._report_if_due()  # no grant stays referenced during the pause
+            wakes_at = clock.monotonic() + pause_s
             with self._thread.mutex:
                 if not self._thread.should_stop():
                     self._thread.changed.wait(pause_s)
+            stalls.note_wake_up(wakes_at)
 
     def _report_if_due(self) -> float:
         """Send a report if a grant needs one, and return the seconds until the next check."""
+        now, interval_s = clock.monotonic(), self._grace_s * INTERVAL
         grants = []
         for grant in self._grants:  # a WeakSet iterates over a copy
-            if grant.needs_reports:
+            if grant.needs_reports(now):
                 grants.append(grant)
             else:
                 self._grants.discard(grant)
-        interval_s = self._grace_s * INTERVAL
         if not grants:
             return interval_s
-        first_lapse = min(grant.confirmed_until for grant in grants)
-        due_at = first_lapse - self._grace_s * TRUSTED_GRACE + interval_s
-        if (left_s := due_at - clock.monotonic()) > 0:
+        lapses = [grant.confirmed_until for grant in grants]
+        if (left_s := min(lapses) - self._grace_s * TRUSTED_GRACE + interval_s - now) > 0:
             return left_s
-        self._report(grants)
-        is_urgent = not self._has_failed or not all(grant.is_unconfirmed for grant in grants)
-        return self._grace_s * SHORTEST_CALL if is_urgent else interval_s
-
-    def _report(self, grants: list[Grant]) -> None:
-        sent_at = clock.monotonic()
         shortest_s = self._grace_s * SHORTEST_CALL
-        # A holder must learn of a failure while the lock is still its own.
-        lapses = [
-            grant.confirmed_until - shortest_s for grant in grants if not grant.is_unconfirmed
-        ]
-        until = max(sent_at + shortest_s, min([sent_at + self._grace_s * LONGEST_CALL, *lapses]))
-        presences: Sequence[str | None] = [None] * len(grants)
-        with suppress(CoordinationError):  # a renewal does as well
-            requests = [grant.request for grant in grants]
-            presences = self._store.report_alive(requests, deadline_ms=_left_ms(until))
-        doubtful = [
-            grant
-            for grant, presence in zip(grants, presences, strict=True)
-            if not grant.note_report(presence, sent_at=sent_at)
-        ]
-        doubtful.sort(key=lambda grant: grant.confirmed_until)
-        unanswered = self._renew(doubtful, until=until) if doubtful else []
-        # If this process was stalled, the store gets another chance.
-        was_stalled = clock.monotonic() > until + 2 * shortest_s and not self._has_failed
+        # A holder with a callback must learn of a failure while the lock is still its own.
+        next_lapse = min((lapse for lapse in lapses if lapse > now), default=math.inf)
+        call_s = max(shortest_s, min(self._grace_s * LONGEST_CALL, next_lapse - shortest_s - now))
+        self._report(grants, deadline_ms=int(call_s * 1000))
+        if self._has_failed and max(lapses) > now:
+            return shortest_s
+        return max(shortest_s, now + interval_s - clock.monotonic())
+
+    def _report(self, grants: list[Grant], *, deadline_ms: int) -> None:
+        until = clock.monotonic() + self._grace_s * TRUSTED_GRACE
+        requests = [grant.request for grant in grants]
+        try:
+            report = partial(self._store.report_alive, requests, deadline_ms=deadline_ms)
+            replies = stalls.run_first(report)
+        except CoordinationError as error:
+            replies = [error] * len(grants)
+        now = clock.monotonic()
+        doubtful, unanswered = [], []
+        for grant, reply in zip(grants, replies, strict=True):
+            if isinstance(reply, CoordinationError):
+                unanswered.append(grant)
+                grant.note_silence(next_reply_by=now + 2 * self._grace_s * SHORTEST_CALL)
+            elif not grant.note_report(reply, now=now, until=until):
+                doubtful.append(grant)
+        if doubtful:
+            self._renew_soon(doubtful)
         if unanswered and not self._has_failed:
             logger.warning("Could not confirm %r; will retry.", unanswered[0])
         self._has_failed = bool(unanswered)
-        for grant in () if was_stalled else unanswered:
-            grant.note_silence(next_reply_by=clock.monotonic() + 2 * shortest_s)
-
-    def _renew(self, doubtful: list[Grant], *, until: float) -> list[Grant]:
-        """Renew the first of these grants, and return those about which the store said nothing."""
-        unanswered = [grant for grant in doubtful if not grant.may_be_renewed]
-        grants = [grant for grant in doubtful if grant.may_be_renewed][:RENEWALS_MAX]
-        sent_at = clock.monotonic()
-        if not grants or sent_at >= until:
-            return doubtful
-        try:
-            requests = [grant.request for grant in grants]
-            results = self._store.renew(requests, deadline_ms=_left_ms(until))
-        except CoordinationError:
-            return doubtful
-        for grant, held in zip(grants, results, strict=True):
-            if isinstance(held, CoordinationError):
-                unanswered.append(grant)
-            elif held is not None:
-                grant.update_lease(held, sent_at=sent_at)
-            elif grant.needs_reports:  # else its own release has removed it
-                grant.mark_removed()
-        return unanswered
-
-
-def _left_ms(until: float) -> int:
-    return max(1, int((until - clock.monotonic()) * 1000))
 
 
 _reporters: WeakValueDictionary[LockStore, LivenessReporter] = WeakValueDictionary()
 """The reporters in use. Each is kept alive by its thread."""
 
 
-def reporter_of(store: LockStore) -> LivenessReporter:
+def reporter_of(store: LockStore, renew_soon: RenewSoon) -> LivenessReporter:
     """Return this process's reporter for a store that has accepted a request's `grace_ms`."""
     return _reporters.get(store) or _reporters.setdefault(
-        store, LivenessReporter(cast("PresenceStore", store))
+        store, LivenessReporter(cast("PresenceStore", store), renew_soon)
     )

@@ -11,6 +11,7 @@ from coordination.kernel import durations, names, suggestions
 from coordination.kernel.json_values import json_arguments
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.text_sanitizer import storable
+from coordination.locks.core.stored_names import StoredName, stored_name
 from coordination.locks.core.types import LockMode, Resource, ResourceKind
 
 METADATA_BYTES_MAX = 4_096
@@ -59,7 +60,10 @@ class LockOptions:
 
 def validate_resource(kind: ResourceKind, name: object) -> Resource:
     """Return the resource with this kind and name. Raises InvalidName."""
-    return Resource(kind, names.validate_name(name, what=f"{kind} name"))
+    text = name if type(name) is str else names.name_text(name)
+    if text is None:
+        raise names.wrong_type(name, what=f"{kind} name")
+    return Resource(kind, text if type(name) is StoredName else stored_name(text), text)
 
 
 def validate_options(

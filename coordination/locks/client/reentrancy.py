@@ -129,7 +129,7 @@ class Reentrancy(BaseLock):
         grant = _held.get((context, self.store, self.resource))
         if grant is None or grant.released or not grant.use.entries:
             return None
-        grant.ensure_held()
+        grant.raise_if_lost()
         if grant.request.mode is LockMode.SHARED and self._options.mode is not LockMode.SHARED:
             raise InvalidArgument(
                 f"{self.resource} is held with shared=True by this caller, which would wait for "
@@ -162,7 +162,7 @@ class Reentrancy(BaseLock):
         if not entry.use.entries:
             self._grant = entry.outer
         elif not has_failed:
-            entry.outer.ensure_held()
+            entry.outer.raise_if_lost()
 
     def _clear_grant(self, grant: Grant) -> None:
         self._show_innermost()

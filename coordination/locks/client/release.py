@@ -13,7 +13,7 @@ from coordination.exceptions import (
     StoreUnavailable,
 )
 from coordination.locks.client import thread_pool
-from coordination.locks.client.grant import UNCONFIRMED, Grant
+from coordination.locks.client.grant import Grant
 from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.runtime import clock, deadlines
 from coordination.runtime.waits import clean_up_if_interrupted
@@ -25,13 +25,12 @@ def release_grant(grant: Grant) -> None:
     """Release the grant, unless it is already released. Raises LockLost if the lock was lost.
 
     If the store does not respond, the lease renewal thread retries the release and no error is
-    raised, unless it was already silent during the work. That thread also takes over if the store's
-    connection is in use, which can happen when the garbage collector closes an unfinished generator
-    that holds a lock.
+    raised. That thread also takes over if the store's connection is in use, which can happen when
+    the garbage collector closes an unfinished generator that holds a lock.
     """
     if grant.has_left_store:
         return
-    reason, is_unconfirmed = grant.known_loss, grant.is_unconfirmed
+    reason = grant.known_loss
     try:
         _release_in_store(grant)
     except NotOwner as error:
@@ -39,8 +38,6 @@ def release_grant(grant: Grant) -> None:
     except (StoreUnavailable, OutcomeUnknown) as error:
         if reason is None or grant.needs_release:
             _release_in_background(grant, error)
-        if is_unconfirmed:
-            reason = reason or UNCONFIRMED
     if reason is not None:
         raise lost_error(grant, reason)
 

@@ -6,12 +6,16 @@ That is the body of a `with` statement, or what follows `acquire()` up to `relea
 import asyncio
 import weakref
 from collections.abc import Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import contextmanager
 from typing import Any, cast
 
 from coordination.connections.django_db import guard_scopes, guarded_writes, transaction_events
 from coordination.exceptions import CoordinationError
-from coordination.locks.client import hook_scopes  # noqa: F401 - it registers itself
+from coordination.locks.client import (
+    hook_scopes,  # noqa: F401 - it registers itself
+    thread_calls,
+)
 from coordination.locks.client.grant import UNCONFIRMED, Grant
 from coordination.locks.client.holds import LATE_REASON, STATEMENT, Hold
 from coordination.locks.client.release import arelease_grants, lost_error, release_grant
@@ -40,7 +44,8 @@ class LockScope:
         # A context must not keep a forgotten grant alive, which would go on being renewed.
         self._references: list[weakref.ref[Grant]] = []
         self._ended_holds: Sequence[Hold] | None = None
-        self._first_lock = 0
+        self._left_running: Sequence[Future[Any]] = ()
+        self.first_lock = 0
 
     def begin(self, grants: Sequence[Grant]) -> None:
         """Guard the current context with these grants."""
@@ -48,14 +53,14 @@ class LockScope:
         for grant in grants:
             grant.acquisition.scope = self
         if self.is_explicit or guard_scopes.may_be_guarded():
-            self._first_lock = hash(grants[0].resource)
+            self.first_lock = hash(grants[0].resource)
             self._replace_lost({(grant.store, grant.resource) for grant in grants})
         self.resume()
 
     def _replace_lost(self, locks: set[tuple[str, Resource]]) -> None:
         """Leave the scope of an earlier `acquire()` of these locks, if it has lost one of them."""
-        for earlier in cast("Sequence[LockScope]", guard_scopes.explicit()):
-            if earlier._first_lock == self._first_lock and earlier is not self:
+        for earlier in cast("Sequence[LockScope]", guard_scopes.explicit(self.first_lock)):
+            if earlier is not self:
                 lost = [grant for grant in earlier.grants if not grant.is_in_store]
                 if any((grant.store, grant.resource) in locks for grant in lost):
                     guard_scopes.leave(earlier)
@@ -67,6 +72,8 @@ class LockScope:
                 # A signal handler may have interrupted `close`, but not the release.
                 if (grant := reference()) is not None and not grant.has_left_store:
                     return True
+        elif self._left_running:
+            return not all(call.done() for call in self._left_running)
         return self.acquiring is not None and self.acquiring() is not None
 
     @property
@@ -83,6 +90,7 @@ class LockScope:
     def resume(self) -> None:
         """Guard the transactions of the current context, in which the statement's code runs."""
         guarded_writes.install()
+        thread_calls.install()
         guard_scopes.enter(self)
         if asyncio._get_running_loop() is None:
             self._attach_to_open_transactions()
@@ -122,8 +130,13 @@ class LockScope:
         for hold in self._holds if self.is_enforced else ():
             if hold.has_ended:
                 raise hold.refusal(LATE_REASON)
-            if reason := certain_loss(hold) if may_have_lapsed else _known_loss(hold):
+            if reason := certain_loss(hold) if may_have_lapsed else _loss(hold):
                 raise hold.refusal(reason)
+
+    def check_holders(self) -> None:
+        for hold in self._holds if self.is_enforced else ():
+            if hold.is_wanted and hold.grant.is_in_store:
+                hold.grant.check_holders()
 
     def exit(self, *, has_failed: bool) -> None:
         """End a `with` statement. Raises CommitRefused if its open transaction cannot commit."""
@@ -131,8 +144,18 @@ class LockScope:
             connections = self._attach_to_open_transactions()
         finally:
             self.close(None)
-        if connections and not has_failed:
+        if has_failed:
+            return
+        if connections:
             self.require_held(may_have_lapsed=True)
+        else:
+            for hold in self._holds:
+                _loss(hold)  # which waits for the store's answer. The release reports it.
+
+    async def await_answers(self) -> None:
+        """Wait until the store has said whether it still has the scope's unconfirmed grants."""
+        for hold in () if self.is_in_transaction else self._holds:
+            await hold.grant.await_answer()
 
     def close(self, kind: type[BaseException] | None) -> None:
         """Stop attaching. `kind` is the class of the exception that ends async code."""
@@ -143,7 +166,11 @@ class LockScope:
                 kind, CoordinationError
             )
             self.is_abandoned = has_timed_out or guard_scopes.has_gathered_task(self)
+        self._left_running = thread_calls.left_running(self)
         self._ended_holds = self._holds
+        for call in self._left_running:
+            for hold in self._ended_holds:
+                hold.keep_for(call)
         for grant in self.grants:
             grant.acquisition.scope = None
         guard_scopes.leave(self)
@@ -198,15 +225,15 @@ def keep_until_commit(hold: Hold, connections: Sequence[Any], *, is_enforced: bo
 
 
 def _leave_behind(holds: Sequence[Hold]) -> None:
-    """Leave grants to transactions that go on without the caller. Raises LockLost."""
+    """Leave grants to work that goes on without the caller. Raises LockLost."""
     for hold in holds:
         hold.grant.use.is_left_behind = True
     for hold in holds:
-        if reason := _known_loss(hold):
+        if hold.is_wanted and (reason := hold.grant.known_loss):
             raise lost_error(hold.grant, reason)
 
 
-def _known_loss(hold: Hold) -> str | None:
+def _loss(hold: Hold) -> str | None:
     return hold.grant.lost if hold.is_wanted else None
 
 

@@ -126,11 +126,17 @@ class WithStatements[G]:
         statement = own._statements.pop() if own._statements else None
         if statement is not None:
             statement.scope.close(kind)
+        has_failed = True
         try:
-            await own._arelease_for_statement(
-                has_failed=kind is not None,
-                is_in_transaction=statement is not None and statement.scope.is_in_transaction,
-            )
+            try:
+                if statement is not None and kind is None:
+                    await statement.scope.await_answers()
+                has_failed = kind is not None
+            finally:
+                await own._arelease_for_statement(
+                    has_failed=has_failed,
+                    is_in_transaction=statement is not None and statement.scope.is_in_transaction,
+                )
         except LockLost:
             if statement is not None:
                 statement.scope.has_failed = True

@@ -36,11 +36,6 @@ class LockWaiter(HeartbeatWaiter):
             longest_s = SLEEP_MAX_S
         return max(0.0, min(left_s, longest_s))
 
-    def raise_if_failed(self) -> None:
-        """Raise the store's error if the heartbeat thread gave up retrying during a long outage."""
-        if self.error is not None:
-            raise self.error
-
 
 @contextmanager
 def waiting(

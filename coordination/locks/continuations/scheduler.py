@@ -157,7 +157,6 @@ async def _wait_in_queue(row: Continuation, store: LockStore) -> Granted | Reque
                 return result
             sleep_s = waiter.plan_sleep(result, left_s=until - clock.monotonic())
             await waiter.wakeup.wait_async(sleep_s)
-            waiter.raise_if_failed()
     return None
 
 

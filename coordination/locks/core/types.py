@@ -29,6 +29,14 @@ class Resource:
 
     kind: ResourceKind
     name: str
+    """The name in the stores, which is a hashed one for a long or unprintable text."""
+    text: str | None = field(default=None, compare=False, repr=False)
+    """The name that the caller gave, if this process knows it."""
+
+    @property
+    def given_name(self) -> str:
+        """The name with which a caller gets this resource."""
+        return self.name if self.text is None else self.text
 
     def __str__(self) -> str:
         """Format the resource for error messages."""
@@ -75,8 +83,11 @@ class Granted:
     """The time after which the lease cannot be renewed, if an operator has revoked the lock."""
     index: int = 0
     """For a barrier, the party's index from 0 within the group that passed together."""
-    presence: str | None = None
-    """How the store knows this process, if it has accepted the request's `grace_ms`."""
+    presence: object = None
+    """How the store knows this process, if it has accepted the request's `grace_ms`.
+
+    The process's connection may stay open for as long as this value is referenced.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -167,7 +178,7 @@ class LockInfo:
     @property
     def name(self) -> str:
         """The name of the resource."""
-        return self.resource.name
+        return self.resource.given_name
 
     @property
     def owner(self) -> str | None:

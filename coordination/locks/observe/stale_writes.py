@@ -141,7 +141,7 @@ def record_stale_write(write: StaleWrite) -> None:
 
 def record_refused_commit(grant: Grant) -> None:
     """Like `record_stale_write`, for a transaction that ran under a lost lock."""
-    key = key_of(grant.store, grant.resource.kind, grant.name)
+    key = key_of(grant.store, grant.resource.kind, grant.resource.name)
     what = f"{REFUSED_COMMIT}{next(_commits)}"  # the number keeps it from counting as a duplicate
     record_stale_write(
         StaleWrite(what=what, token=grant.token, newer=None, key=key, owner=grant.owner)

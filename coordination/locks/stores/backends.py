@@ -30,9 +30,12 @@ class LockBackend(NamedTuple):
 
 
 def _redis_locks(settings: StoreSettings, *, node: str) -> LockStore:
+    from coordination.connections.redis.durability import StoreDurability
     from coordination.locks.stores.redis.store import RedisLocks
 
-    return RedisLocks(registry.redis_store(settings.alias), node=node)
+    store = registry.redis_store(settings.alias)
+    durability = StoreDurability(None if settings.is_memory_enough else store, for_locks=True)
+    return RedisLocks(store, node=node, durability=durability)
 
 
 def _redis_events(settings: StoreSettings) -> LockEventSource | None:

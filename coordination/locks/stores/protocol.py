@@ -123,15 +123,17 @@ class PresenceStore(LockStore, Protocol):
     """A lock store that can tell whether a holder's process still has a connection.
 
     It ends a grant with `grace_ms` early if a caller wants the lock, the process has no connection,
-    and `grace_ms` has passed since the grant, its last renewal, and the last `report_alive()`. A
+    and `grace_ms` has passed since the grant, its last renewal, and the last `report_alive()`. It
+    looks for the connection twice, because a stall of the server may have kept the process out. A
     restart of the server ends every connection, so after it the lease applies until that renewal
     or report.
     """
 
     def report_alive(
         self, requests: Sequence[LockRequest], *, deadline_ms: int
-    ) -> Sequence[str | None]:
+    ) -> Sequence[object]:
         """Restart the grace period of these grants, in one round trip that changes no lock.
 
-        Return a `Granted.presence` for each. The report counts only for a grant with that value.
+        Return a `Granted.presence` for each, or the error of its server. The report counts only for
+        a grant with that presence.
         """

@@ -8,6 +8,7 @@ from weakref import WeakSet
 
 from coordination import runtime
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
+from coordination.runtime import clock, stalls
 
 logger = logging.getLogger(__name__)
 
@@ -106,7 +107,9 @@ class HeartbeatThread:
     def _run(self) -> None:
         pause = threading.Event()
         while self._run_round():
+            wakes_at = clock.monotonic() + HEARTBEAT_INTERVAL_S
             pause.wait(HEARTBEAT_INTERVAL_S)
+            stalls.note_wake_up(wakes_at)
 
     def _run_round(self) -> bool:
         """Send one heartbeat for each membership. Return False if the thread should exit."""
@@ -126,7 +129,7 @@ class HeartbeatThread:
     def _send_heartbeat(self, membership: HeartbeatTarget) -> bool:
         """Send one membership's heartbeat. Return False if its store is unreachable."""
         try:
-            membership.heartbeat()
+            stalls.run_first(membership.heartbeat)
         except CoordinationError as error:
             if membership not in self._failing:
                 logger.warning("The heartbeat of %r failed: %s", membership, error)

@@ -11,7 +11,7 @@ from coordination.membership.stores.protocol import MemberStore
 def _redis(alias: str) -> MemberStore:
     from coordination.membership.stores.redis.store import RedisMemberStore
 
-    return RedisMemberStore(registry.redis_store(alias))
+    return RedisMemberStore(registry.redis_store(alias), connected_ms=conf.current().locks.ttl_ms)
 
 
 def _zookeeper(alias: str) -> MemberStore:

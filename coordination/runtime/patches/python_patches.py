@@ -1,6 +1,6 @@
 """Every change that Concord makes to the standard library's private state, apart from `logging`.
 
-All but `after_import` correct what a child process inherits.
+Most of them correct what a child process inherits.
 """
 
 import atexit
@@ -25,6 +25,30 @@ def is_gathered(task: Any) -> bool:
     """Return whether `asyncio.gather()` has been given the task, which only its callback shows."""
     names = (getattr(callback, "__qualname__", "") for callback, _ in task._callbacks or ())
     return any(name.startswith("gather.") for name in names)
+
+
+def is_awaited(task: Any) -> bool:
+    """Return whether a task awaits this one, directly or through `gather()`, `shield()` or so."""
+    return bool(task._asyncio_awaited_by)
+
+
+def after_wrapping_future(note: Callable[[Any, Any], None]) -> None:
+    """Call `note(future of the thread, future of asyncio)` whenever asyncio is to await a thread.
+
+    Every event loop and executor comes here, also uvloop and asgiref's own.
+    """
+    import asyncio
+    from concurrent.futures import Future
+
+    futures: Any = asyncio.futures
+    original = futures._chain_future
+
+    def chain_future(source: Any, destination: Any) -> None:
+        original(source, destination)
+        if isinstance(source, Future):
+            note(source, destination)
+
+    futures._chain_future = chain_future
 
 
 class _ImportWatcher:

@@ -242,7 +242,7 @@ class BlockDatabase:
             self._applied_levels.add(self.depth)
         if not isinstance(sql, str):
             if sql is not None and self.connection.vendor == "postgresql":
-                self.inspector.watch(sql_text(sql))
+                self.inspector.watch(sql_text(sql, self.connection))
             return
         if self.connection.vendor == "postgresql":
             self.inspector.watch(sql)

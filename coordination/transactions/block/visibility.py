@@ -60,7 +60,9 @@ class Visibility:
         """Wait if the block turns to this database. `sql` is None if the statement is unknown."""
         if member is self._up_to_date and self._may_query[member]:
             return
-        is_set_up = sql is not None and sql_write_detection.precedes_snapshot(sql_text(sql))
+        is_set_up = sql is not None and sql_write_detection.precedes_snapshot(
+            sql_text(sql, member.connection)
+        )
         stuck = self.turn_to(member, may_query=not is_set_up)
         self._may_query[member] = self._may_query.get(member) or not is_set_up
         if not stuck or is_set_up:

@@ -153,7 +153,7 @@ class _WriteGuard:
 
     def check(self, connection: BaseDatabaseWrapper, text: object) -> None:
         """Vote no if the statement writes or locks rows."""
-        sql = sql_text(text)
+        sql = sql_text(text, connection)
         if (
             not self.finished
             # A step after the pivot cannot vote no; rejecting its write would retry it forever.
@@ -195,7 +195,7 @@ def _check_driver_call(connection: Any, sql: object) -> None:
     guard = None if state is None else state.write_guard
     if not isinstance(guard, _WriteGuard):
         return
-    if sql_write_detection.changed_tables(sql_text(sql), connection.vendor):
+    if sql_write_detection.changed_tables(sql_text(sql, connection), connection.vendor):
         guard.check(connection, sql)
 
 

@@ -39,7 +39,7 @@ class NotifyDetector:
             connection.execute_wrappers.remove(self._execute)
 
     def _execute(self, execute: Callable[..., Any], sql: Any, *args: Any) -> Any:
-        text = sql_text(sql).lower()
+        text = sql_text(sql, args[-1]["connection"]).lower()
         if "notify" in text and _NOTIFY.search(text):
             self.has_matched = True
         return execute(sql, *args)

@@ -7,6 +7,8 @@ import threading
 from uuid import uuid4
 
 import pytest
+import redis
+import redis.asyncio
 from asgiref.sync import async_to_sync
 from asgiref.testing import ApplicationCommunicator
 from celery import Celery
@@ -86,6 +88,29 @@ def test_request(value, settings, monkeypatch, get):
     settings.MIDDLEWARE = []
 
     assert get().content == b"True"
+
+
+@pytest.mark.parametrize("way", ["lock", "pipeline", "async"])
+def test_lock_that_is_built_on_redis_py(value, name, way):
+    async def read_under_async_lock():
+        async with redis.asyncio.Redis.from_url(location()) as client:
+            await client.ping()
+            value.change()
+            async with client.lock(name, timeout=60):
+                return value.is_current()
+
+    with redis.Redis.from_url(location()) as client:
+        client.ping()
+        value.change()
+        assert not value.is_current()
+        if way == "lock":
+            with client.lock(name, timeout=60):
+                assert value.is_current()
+        elif way == "pipeline":
+            client.pipeline().setnx(name, 1).expire(name, 1).execute()
+            assert value.is_current()
+        else:
+            assert asyncio.run(read_under_async_lock())
 
 
 def test_mark_precedes_the_projects_own_receivers(value):

@@ -326,16 +326,26 @@ def test_e138_only_if_the_settings_send_such_data(use, own_redis, settings):
     assert "counters named 'c*'" in routed(("counter", "c*", "redis"))
 
 
-def test_w125_redis_for_locks_alone_can_evict_a_held_one(use, own_redis):
-    def ids(**store):
+def test_redis_that_may_evict_a_lock_is_refused(use, own_redis):
+    def route(**store):
         use(own_redis.url, store, DEFAULT="database", ROUTES=[("lock", "*", "redis")])
-        return [each.id for each in redis_probe.probe("redis").messages]
 
-    assert ids() == []
-    with own_redis.client() as client:
-        client.config_set("maxmemory-policy", "volatile-lru")
-    assert ids() == ["concord.W125"]
-    assert ids(DURABILITY="memory") == []
+    configure(own_redis, "maxmemory-policy", "volatile-lru")
+    route()
+    assert "locks named '*' (ROUTES)" in hints()[0]
+    with pytest.raises(NotSupportedByStore, match=r"forget locks.*noeviction"):
+        concord.lock("l").acquire()
+    with pytest.raises(NotSupportedByStore, match=r"forget locks.*noeviction"):
+        asyncio.run(concord.semaphore("s", 2, using="redis").aacquire())
+
+    route(DURABILITY="memory")
+    assert hints() == []
+    concord.lock("l").acquire().release()
+
+    configure(own_redis, "maxmemory-policy", "noeviction")
+    route()
+    assert hints() == []
+    concord.lock("l").acquire().release()
 
 
 def test_stock_redis_stops_migrate_but_not_a_projects_tests(own_redis, tmp_path):

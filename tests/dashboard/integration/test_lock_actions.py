@@ -5,6 +5,7 @@ from http import HTTPStatus
 
 import pytest
 from django.test import Client
+from django.utils.html import escape
 
 from coordination import lock, semaphore
 from coordination.base.admin.error_messages import NOTHING_DONE
@@ -102,6 +103,20 @@ def test_a_repeated_force_release_does_not_affect_the_next_holder(name: str) -> 
     assert ERROR_BANNER in again.content.decode()
     assert next_one.owner in again.content.decode()
     assert now_held(name) == next_one.token
+
+
+@pytest.mark.parametrize("ending", ["\\{0}*", "\n<b>" + "x" * 300], ids=["symbols", "hashed"])
+def test_a_lock_of_any_name_can_be_force_released(name: str, ending: str) -> None:
+    grant = lock(name + ending, renew=False, using="redis").acquire()
+    shown = grant.resource.name
+    save(record(shown, holders=[held(grant.owner, grant.token)]))
+    address = lock_url("redis", "lock", shown, route="lock-force")
+
+    page = signed_in(lock_operator()).post(address, form(grant.token), follow=True).text
+
+    assert f"Force-released token {grant.token}" in page
+    assert escape(shown) in page
+    assert now_held(name + ending) is None
 
 
 def test_a_release_request_marks_the_lease_and_keeps_the_holder(name: str) -> None:

@@ -43,6 +43,7 @@ ODD_NAMES = (
     "ö:ß",
     "<script>alert(1)</script>",
     '"x"',
+    "C:\\report {final}*.csv",
 )
 
 

@@ -155,7 +155,7 @@ class SlowWriter:
         ("normal", "committed"),
         (ZeroDivisionError, "refused"),
         ("lost", "refused"),
-        ("caught", "refused"),
+        ("caught", "committed"),
         (TimeoutError, "refused"),
     ],
 )

@@ -14,7 +14,7 @@ from tests.support.locks.store_requests import expect_granted, make_request
 
 
 @pytest.mark.cases(ci=1, of="using")
-@pytest.mark.parametrize("bad", ["", "a ", "x" * 201, "a{b}", "a\n", None, True])
+@pytest.mark.parametrize("bad", [None, True, b"a", 1.5])
 def test_invalid_name_is_rejected_before_any_io(bad: object, using: str) -> None:
     with pytest.raises(InvalidName, match="lock name"):
         lock(bad, using=using)  # type: ignore[arg-type]

@@ -8,7 +8,7 @@ import pytest
 from celery import shared_task
 
 from coordination import locked
-from coordination.exceptions import InvalidArgument, InvalidName, LockTimeout
+from coordination.exceptions import InvalidArgument, LockTimeout
 from coordination.locks.api import Lock
 from coordination.locks.client.grant import Grant
 
@@ -98,7 +98,5 @@ def test_invalid_usage_is_rejected_at_decoration(using: str) -> None:
         locked("order")(shared_task(name=f"test.above.{using}")(work))
     with pytest.raises(InvalidArgument, match="no timeout="):
         locked("order", timeout=3)
-    with pytest.raises(InvalidName):
-        locked("order:{order_id}", using=using)(work)("a*")  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="needs the argument 'order_id'"):
         locked("order:{order_id}", using=using)(work)()  # type: ignore[call-arg]

@@ -1,72 +1,36 @@
-"""A dead holder's lock goes to the next waiter at once, and a live holder's never does unnoticed.
-
-The store "far" is the holder's way to the server, through a proxy. "near" is its rival's.
-"""
+"""A dead holder's lock goes to the next waiter at once, and a live holder's never unnoticed."""
 
 import os
 import random
-import secrets
 import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from dataclasses import dataclass, field
-from urllib.parse import urlsplit
 
-import psutil
 import pytest
-from django.db import connections
 
 from coordination import CommitRefused, CoordinationError, LockLost, lock, semaphore
-from coordination.connections.postgresql import listener, pool
+from coordination.locks.client.grant import Grant
 from coordination.locks.stores.backends import lock_store
-from tests.support.connections.own_redis import OwnRedis
-from tests.support.connections.pgbouncer import pgbouncer
-from tests.support.connections.postgresql_pair import pair
-from tests.support.connections.unreliable_proxy import UnreliableProxy
 from tests.support.deadlines import within
 from tests.support.locks.guarded_rows import rows, write
-from tests.support.runtime.forked_child import fork
-from tests.support.scratch_databases import migrate
+from tests.support.locks.holder_sites import (
+    GRACE_S,
+    STORES,
+    name,
+    other_process,
+    postgresql,
+    short_grace,
+    site,
+)
+from tests.support.threads import at_once
 from tests.support.waiting import BEFORE_EXPIRY_S, hold_gil, pass_time, until
 
+__all__ = ["name", "postgresql", "short_grace", "site"]
+
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.cases(valkey="redis")]
-
-GRACE_S = 1
-"""The shortest that the setting allows. The tests that take the time use the default."""
-STORES = ["database", "redis"]
-
-
-@pytest.fixture
-def name():
-    return f"test:{secrets.token_hex(6)}"
-
-
-@pytest.fixture
-def short_grace(settings):
-    settings.COORDINATION = settings.COORDINATION | {"LOCKS": {"DISCONNECT_GRACE": GRACE_S}}
-
-
-@contextmanager
-def other_process(acquire):
-    """Yield a process that has called `acquire`, and keeps the result. Kill it afterwards."""
-    reading, writing = os.pipe()
-
-    def hold():
-        kept = acquire()
-        os.write(writing, b"y" if kept else b"n")
-        threading.Event().wait()
-
-    child = psutil.Process(fork(hold))
-    os.close(writing)
-    try:
-        assert os.read(reading, 1) == b"y"
-        yield child
-    finally:
-        os.close(reading)
-        child.kill()
-        child.wait()
 
 
 # A killed holder
@@ -212,76 +176,6 @@ def test_one_report_covers_a_thousand_locks_and_a_brief_one_needs_none(name, usi
 # A holder whose connection fails
 
 
-@dataclass
-class Site:
-    proxy: UnreliableProxy
-    restarts: list
-    """Functions that stop and start the server."""
-    hides_death: bool = False
-
-
-def entry_of(servers):
-    url = urlsplit(servers.url)
-    login = {"NAME": url.path[1:], "USER": url.username, "PASSWORD": url.password}
-    return login | {
-        "ENGINE": "django.db.backends.postgresql",
-        "HOST": url.hostname,
-        "PORT": url.port,
-    }
-
-
-@pytest.fixture(scope="module")
-def postgresql():
-    with pair() as servers:
-        migrate(entry_of(servers))
-        yield servers
-
-
-@contextmanager
-def redis_site(folder):
-    server = OwnRedis(folder, "--appendonly", "yes", "--appendfsync", "always")
-    try:
-        with UnreliableProxy(server.port) as proxy:
-            stores = {
-                "near": {"BACKEND": "redis", "LOCATION": server.url},
-                "far": {"BACKEND": "redis", "LOCATION": f"redis://127.0.0.1:{proxy.port}/0"},
-            }
-            yield stores, Site(proxy, [lambda: (server.kill(), server.start())])
-    finally:
-        server.kill()
-
-
-@contextmanager
-def postgresql_site(servers, folder, *, is_pooled):
-    server, near = servers.primary, connections.settings["default"] | entry_of(servers)
-    with ExitStack() as stack:
-        port = stack.enter_context(pgbouncer(near, folder)) if is_pooled else near["PORT"]
-        proxy = stack.enter_context(UnreliableProxy(port))
-        for alias, entry in {"near": near, "far": near | {"PORT": proxy.port}}.items():
-            connections.settings[alias] = entry | {"OPTIONS": {}}
-            stack.callback(connections.settings.pop, alias)
-        stack.callback(pool.drop_all)
-        stack.callback(listener.stop_all)
-        stores = {alias: {"BACKEND": "database", "USING": alias} for alias in ("near", "far")}
-        restarts = [
-            lambda: (server.stop(), server.start()),
-            lambda: (server.kill(), server.start()),
-        ]
-        yield stores, Site(proxy, restarts, hides_death=is_pooled)
-
-
-@pytest.fixture(params=["redis", "postgresql", "pgbouncer"])
-def site(request, tmp_path, settings):
-    if request.param == "redis":
-        made = redis_site(tmp_path)
-    else:
-        servers = request.getfixturevalue("postgresql")
-        made = postgresql_site(servers, tmp_path, is_pooled=request.param == "pgbouncer")
-    with made as (stores, site):
-        settings.COORDINATION = {"NODE": "test", "STORES": stores, "DEFAULT": "near"}
-        yield site
-
-
 @pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("site", "short_grace")
 def test_holder_that_reconnects_keeps_its_lock(site, name):
@@ -312,26 +206,36 @@ def test_restart_frees_no_lock_and_a_later_death_does(site, name):
 
 @pytest.mark.cases(ci=1)
 @pytest.mark.usefixtures("site", "short_grace")
-def test_holder_that_was_cut_off_cannot_commit(site, name):
+def test_holder_that_was_cut_off_and_its_successor_never_both_commit(site, name):
+    def succeed():
+        with lock(name, wait=BEFORE_EXPIRY_S):
+            write("row of the successor")
+
     if site.hides_death:
         with lock(name, using="far") as grant, site.proxy.half_open():
             assert lock(name).acquire(wait=2 * GRACE_S) is None
             grant.ensure_held()
         return
-    with pytest.raises(CommitRefused), lock(name, using="far"), site.proxy.half_open():
-        with ThreadPoolExecutor(1) as rival:
-            assert rival.submit(lock(name).acquire, BEFORE_EXPIRY_S).result()
-        write()
-    assert rows() == []
+    with ExitStack() as outage, pytest.raises(CommitRefused, match="no longer has"):
+        with lock(name, using="far", ttl=600):
+            outage.enter_context(site.proxy.half_open())
+            at_once(succeed)
+            threading.Timer(GRACE_S, outage.close).start()  # the write waits for that
+            write()
+    assert rows() == ["row of the successor"]
 
 
 @pytest.mark.usefixtures("site", "short_grace")
 @pytest.mark.parametrize("site", ["redis"], indirect=True)
-def test_statement_that_ends_while_it_is_cut_off_reports_the_loss(site, name):
-    with ExitStack() as outage, pytest.raises(LockLost, match="did not respond"):
-        with lock(name, using="far"):
+@pytest.mark.parametrize("check", [Grant.ensure_held, lambda _: write(), lambda _: None])
+def test_holder_that_stays_cut_off_loses_its_lock_when_the_lease_ends(site, name, check):
+    with ExitStack() as outage, pytest.raises(LockLost, match="lease expired"):
+        with lock(name, using="far", ttl=3) as grant:
             outage.enter_context(site.proxy.refusing())
             pass_time(GRACE_S)
+            check(grant)
+
+    assert rows() == []
 
 
 @pytest.mark.cases(ci=1)

@@ -101,7 +101,8 @@ class Cell:
     @property
     def is_released_first(self):
         """Whether the lock is released before the transaction begins."""
-        return self.is_outside and self.context.begins_late
+        context = self.context
+        return self.is_outside and context.begins_late and context.abandoned_by == "return"
 
     @property
     def is_forbidden(self):
@@ -118,7 +119,7 @@ class Cell:
             return False
         if context.step and context.start_worker:
             return context.is_enlisted_in_block  # otherwise only the submission is checked
-        return not (context.begins_late and context.abandoned_by == "return")
+        return not self.is_released_first
 
     @property
     def is_retried(self):
@@ -134,8 +135,6 @@ class Cell:
             return {False}
         if self.is_retried or not self.is_guarded:
             return {True}
-        if self.is_released_first:
-            return {False}
         if self.gate == "trigger" and self.situation != "kept":
             return {True, False}  # it depends on whether the pin came first
         if self.situation == "before":
@@ -221,7 +220,6 @@ def holder_for(cell, site, folder):
         name, kind = site.resource, context.holds
     else:
         name, kind = f"{site.resource}:own", "semaphore" if cell.form == "semaphore" else "lock"
-    situation = "released" if cell.is_released_first and cell.is_guarded else cell.situation
     databases = list(DATABASES) if cell.databases == "two" else ["default"]
     return Holder(
         journal=str(folder / "journal"),
@@ -229,7 +227,7 @@ def holder_for(cell, site, folder):
         kind=kind,
         form=cell.form,
         placement=cell.placement,
-        situation="during" if situation == "checks" else situation,
+        situation="during" if cell.situation == "checks" else cell.situation,
         databases=databases,
         has_hooks=context.has_hooks,
         gate=cell.gate,

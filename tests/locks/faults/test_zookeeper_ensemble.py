@@ -190,7 +190,7 @@ def test_a_session_that_another_server_ended_is_lost_at_once(
 
 CALLS: dict[str, Callable[[], object]] = {
     "try": lambda: lock("tried", ttl=60, renew=False).acquire(wait=0),
-    "acquire": lambda: lock("asked", ttl=60, renew=False).acquire(wait=10),
+    "acquire": lambda: lock("asked", ttl=60, renew=False).acquire(wait=0.1),
     "info": lambda: lock("a").info(),
     "force_release": lambda: lock.force_release("a", reason="stuck", actor="operator"),
     "request_revoke": lambda: lock.request_revoke("a", reason="stuck", actor="operator"),

@@ -12,7 +12,7 @@ from django.contrib.auth.models import Group
 from django.db import IntegrityError, ProgrammingError, connection, transaction
 from django.test.utils import CaptureQueriesContext
 
-from coordination import CommitRefused, LockLost, lock
+from coordination import CommitRefused, LockLost, distributed_atomic, lock
 from tests.support.locks.guarded_rows import force, lose, rows, write
 from tests.support.testing.case_transactions import as_test_case
 from tests.support.threads import at_once
@@ -35,6 +35,12 @@ def insert_many():
         cursor.executemany("INSERT INTO auth_group (name) VALUES (%s)", [["row 2"], ["row 3"]])
 
 
+def execute_prepared():
+    name = f"prepared_{secrets.token_hex(4)}"
+    connection.connection.execute(f"PREPARE {name} AS {INSERT}")
+    execute(f"EXECUTE {name}")
+
+
 async def create_async():
     await Group.objects.acreate(name="row 2")
 
@@ -48,6 +54,12 @@ WRITES = {
     "delete": lambda: execute("/* SELECT */ delete from public.auth_group"),
     "with": lambda: execute(f"WITH new AS ({INSERT} RETURNING id) SELECT * FROM new"),
     "second": lambda: execute(f"SELECT 1; {INSERT}"),
+    "truncate": lambda: execute("TRUNCATE auth_group CASCADE"),
+    "prepared": execute_prepared,
+    "explain": lambda: execute(f"EXPLAIN ANALYZE {INSERT}"),
+    "do": lambda: execute(f"DO $$ BEGIN {INSERT}; COMMIT; END $$"),
+    "bytes": lambda: execute(INSERT.encode()),
+    "template": lambda: execute(t"INSERT INTO {'auth_group':i} (name) VALUES ({'row 2'})"),
     "composed": lambda: execute(psycopg.sql.SQL(INSERT)),
     "merge": lambda: execute(
         "MERGE INTO auth_group USING (SELECT) AS x ON true "
@@ -129,6 +141,57 @@ def test_reads_and_opted_out_writes_get_no_transaction(made, options):
         assert execute(f"SELECT {is_alone} -- UPDATE auth_group") == [(True,)]
         assert execute(f"{INSERT} RETURNING {is_alone}") == [(bool(options),)]
     assert execute(f"DELETE FROM auth_group RETURNING {is_alone}") == [(True,)]
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "CREATE TEMP TABLE made ()",
+        "SELECT 1 INTO TEMP made",
+        "VACUUM auth_group",  # which cannot run in a transaction
+    ],
+)
+def test_any_other_statement_that_is_not_a_read_is_refused(made, sql):
+    with pytest.raises(CommitRefused), made() as grant:
+        force(grant)
+        assert execute("SELECT 1") == [(1,)]
+        execute(sql)
+
+    with made():
+        execute(sql)
+    connection.close()
+
+
+class Money:
+    """A value that only one connection can render."""
+
+
+class MoneyDumper(psycopg.adapt.Dumper):
+    def dump(self, obj):
+        return b"row 2"
+
+
+@pytest.mark.parametrize("around", ["lock", "atomic", "distributed_atomic"])
+@pytest.mark.parametrize("kind", ["template", "composed"])
+def test_each_kind_of_query_works(made, around, kind):
+    def query(start, value):
+        if kind == "template":
+            return t"{psycopg.sql.SQL(start):q} {value}"
+        return psycopg.sql.SQL(f"{start} {{}}").format(value)
+
+    connection.ensure_connection()
+    connection.connection.adapters.register_dumper(Money, MoneyDumper)
+    block = {
+        "lock": nullcontext,
+        "atomic": transaction.atomic,
+        "distributed_atomic": partial(distributed_atomic, "default", "bank_a"),
+    }[around]
+    with made(), block():
+        execute(query("INSERT INTO auth_group (name) SELECT", Money()))
+        assert execute(query("SELECT count(*) FROM auth_group WHERE name =", Money())) == [(1,)]
+    connection.close()
+
+    assert rows() == ["row 2"]
 
 
 def copy_row():

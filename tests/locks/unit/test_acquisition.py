@@ -3,13 +3,14 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from coordination.connections.redis.errors import RedisReplyError, translate_reply
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
-from coordination.locks.client import acquisition, async_acquisition
+from coordination.locks.client import acquisition, async_acquisition, outages
 from coordination.locks.client.deadlock_detector import MonitoredWaiter, deadlock_detector
 from coordination.locks.core.types import (
     AcquiredLease,
@@ -20,6 +21,7 @@ from coordination.locks.core.types import (
     Resource,
     ResourceKind,
 )
+from coordination.runtime.clock import monotonic
 from coordination.runtime.retry import retry_if_unknown
 from coordination.runtime.wakeup import Wakeup
 from tests.support.waiting import pass_time
@@ -164,12 +166,12 @@ def test_new_request_fails_at_once_if_the_store_is_down(acquire: Acquire) -> Non
         acquire(ScriptedStore(StoreUnavailable("refused"), GRANTED), 60)
 
 
-def test_first_request_that_uses_up_its_deadline_is_not_retried(acquire: Acquire) -> None:
-    store = ScriptedStore(OutcomeUnknown("timed out"), GRANTED)
-    store.deadline_ms = 0
+@pytest.mark.parametrize("error", [OutcomeUnknown, StoreUnavailable])
+def test_first_request_that_times_out_is_retried(acquire: Acquire, error, monkeypatch) -> None:
+    store = ScriptedStore(error("timed out"), error("timed out"), GRANTED)
+    monkeypatch.setattr(outages, "clock", SimpleNamespace(monotonic=lambda: monotonic() + 30))
 
-    with pytest.raises(OutcomeUnknown):
-        acquire(store, 60)
+    assert acquire(store, 60).granted == GRANTED
 
 
 def test_wait_that_ends_during_an_outage_raises_instead_of_reporting_busy(acquire: Acquire) -> None:

@@ -41,6 +41,7 @@ def server(
         location = f"{own.hosts}/test-{secrets.token_hex(4)}"
         store |= {"LOCATION": location, "OPTIONS": {"SESSION": LEASE_S}}
     settings.COORDINATION = {"NODE": "test", "STORES": {"own": store}, "DEFAULT": "own"}
+    settings.COORDINATION |= {"LOCKS": {"TTL": 3 * LEASE_S}}
     yield own
     if request.param == "zookeeper":
         end_zookeeper_session()
@@ -128,6 +129,21 @@ def test_killed_member_expires_and_live_members_stay(
     assert all("steady" in ring.members for ring in rings)
     assert steady.still_member()
     steady.leave()
+
+
+@pytest.mark.parametrize("server", ["redis"], indirect=True)
+@pytest.mark.parametrize("stalled", ["store", "member"])
+def test_connected_member_stays_through_a_stall(server, onlooker, begin, stalled) -> None:
+    process = begin("one")
+    ring = until(lambda: onlooker.ring().members and onlooker.ring())
+    pid = server.process.pid if stalled == "store" else process.pid
+
+    os.kill(pid, signal.SIGSTOP)
+    pass_time(LEASE_S + 1)
+    os.kill(pid, signal.SIGCONT)
+
+    until(process.still_member)
+    assert Membership("caches").ring().epoch == ring.epoch
 
 
 @pytest.mark.cases(ci=1)

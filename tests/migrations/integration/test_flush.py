@@ -11,7 +11,7 @@ from django.core.management.color import no_style
 from django.core.management.sql import sql_flush
 from django.db import connection, transaction
 
-from coordination import counter, queue
+from coordination import counter, lock, queue
 from coordination.models import CounterRow, QueueMessage
 from coordination.runtime import testmode
 from tests.support.waiting import until
@@ -54,6 +54,16 @@ def test_used_tables_are_emptied():
     assert not CounterRow.objects.exists()
     assert not QueueMessage.objects.exists()
     assert select("count(*) FROM concord_queue_depth") == 0
+
+
+def test_flush_under_a_lock_keeps_the_lock():
+    User.objects.create(username="ada")
+
+    with lock("test:reset", using="database") as grant:
+        call_command("flush", interactive=False, verbosity=0)
+        grant.renew()
+
+    assert not User.objects.exists()
 
 
 def test_used_table_can_be_referenced_by_an_unused_one():

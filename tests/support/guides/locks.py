@@ -5,16 +5,16 @@ from uuid import uuid4
 
 import pytest
 
-from coordination import Deadlock, InvalidName, lock
+from coordination import Deadlock, lock
 
 
 def check_names():
     for name in (7, uuid4(), Path("/srv/a b[1].csv")):
         with lock(name):
             assert lock(str(name)).acquire(wait=0) is None
-    for name in ("{", "}", "*", "\\", " a", "a ", "a" * 201):
-        with pytest.raises(InvalidName):
-            lock(name)
+    for name in ("report {final}.csv", " a", "a" * 201):
+        with lock(name):
+            assert lock(name).acquire(wait=0) is None
 
 
 def check_lock_is_not_reentrant():

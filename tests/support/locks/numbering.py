@@ -149,7 +149,7 @@ class Holder(Program):
     def _allocate(self):
         number = self.next_number()
         self.note("attempt")
-        if self.situation in ("before", "lapsed", "released"):
+        if self.situation in ("before", "lapsed"):
             self._pause()
         self.write(number, holder="holder", waits=self.gate == "trigger")
         if self.gate == "cursor":  # PostgreSQL cannot prepare this, so its database decides

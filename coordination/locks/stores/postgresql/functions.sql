@@ -268,6 +268,10 @@ DECLARE
 BEGIN
     FOR x IN SELECT * FROM jsonb_to_recordset(p_requests) AS q(n int, kind text, name text,
         call text, ttl_ms bigint, grace_ms bigint, process text) ORDER BY q.kind, q.name, q.n LOOP
+        IF x.grace_ms IS NOT NULL THEN
+            v_process := x.process;
+            v_grace_ms := x.grace_ms;
+        END IF;
         SELECT * INTO r FROM concord_lock l
             WHERE l.kind = x.kind AND l.name = x.name FOR NO KEY UPDATE;
         CONTINUE WHEN NOT FOUND;
@@ -286,8 +290,6 @@ BEGIN
             IF x.grace_ms IS NOT NULL AND current_setting('concord.is_direct', true) = 'on' THEN
                 c.alive_until_us := now_us + x.grace_ms * 1000;
                 c.channel := x.process;
-                v_process := x.process;
-                v_grace_ms := x.grace_ms;
             END IF;
             IF c.revoked_at_us IS NULL OR now_us < c.revoked_at_us THEN
                 -- Never shorten a lease, because the holder may not receive this reply.
@@ -835,6 +837,25 @@ BEGIN
 END $$;
 
 
+-- Return whether a process without a session still has none a quarter of a second after this
+-- statement began. The server may have just resumed after a stall, in which the process could not
+-- reconnect. The process's row remembers the result until its next report.
+-- Called by concord_lock_drop_gone.
+CREATE OR REPLACE FUNCTION concord_lock_stays_away(p_process text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM FROM concord_lock_process p WHERE p.id = p_process AND p.alive_until_us = 0
+        AND p.server_start = pg_postmaster_start_time();
+    IF FOUND THEN RETURN true; END IF;
+    PERFORM pg_sleep_until(statement_timestamp() + interval '250 ms');
+    IF hashtextextended(p_process, 0) = ANY (concord_lock_attending()) THEN RETURN false; END IF;
+    UPDATE concord_lock_process p SET alive_until_us = 0 WHERE p.ctid = ANY (ARRAY(
+        SELECT x.ctid FROM concord_lock_process x
+        WHERE x.id = p_process AND x.alive_until_us <= concord_now_us() FOR UPDATE SKIP LOCKED));
+    RETURN true;
+END $$;
+
+
 -- Remove a lock's holders that are gone, apart from pinned ones. Waiters may have died with them,
 -- and each would cost the time of a handover. So also remove those that have no session and have
 -- sent no heartbeat for 1.5 s of their 8 s. One that is alive joins the queue again.
@@ -848,6 +869,7 @@ BEGIN
     FOR c IN SELECT * FROM concord_lock_claim x WHERE x.lock_id = r.id AND x.token IS NOT NULL
         AND x.alive_until_us <= p_now AND x.until_us > p_now ORDER BY x.token LOOP
         CONTINUE WHEN concord_lock_end(c, p_now) > p_now;
+        CONTINUE WHEN NOT concord_lock_stays_away(c.channel);
         PERFORM FROM concord_lock_claim x
             WHERE x.lock_id = r.id AND x.call = c.call FOR UPDATE SKIP LOCKED;
         CONTINUE WHEN NOT FOUND;

@@ -18,6 +18,7 @@ from coordination.connections.django_db import slow_waits
 from coordination.connections.django_db.commit_guards import StoreSession
 from coordination.connections.django_db.errors import StatementError
 from coordination.connections.postgresql import listener
+from coordination.connections.postgresql.kept_session import KeptSession
 from coordination.connections.postgresql.pool import (
     CONNECT_MS,
     DEADLINE_MS,
@@ -150,7 +151,7 @@ class PostgresLocks:
             "node": self._node if request.grace_ms is None else f"{self._node} {request.grace_ms}",
         }
         try:
-            (row,) = self._run(ACQUIRE, params, deadline_ms=deadline_ms)
+            (row,), kept = self._run_attending(ACQUIRE, params, [request], deadline_ms)
         except StatementError as error:
             if error.sqlstate == REQUEST_FINISHED:
                 return RequestFinished()
@@ -164,7 +165,7 @@ class PostgresLocks:
                 name=request.name,
                 store=self.alias,
             ) from error
-        presence, status, *lease = self._without_session(row)
+        presence, status, *lease = self._without_session(row, kept)
         if status == "held":
             return _parse_lease(lease, request, presence)
         _, _, until, now, _, _ = lease
@@ -174,11 +175,11 @@ class PostgresLocks:
             position=1 if status == "waiting" else None, retry_after_ms=self._retry_ms(until, now)
         )
 
-    def _without_session(self, row: Row) -> Row:
+    def _without_session(self, row: Row, kept: KeptSession | None) -> Row:
         """Note the columns of `_SESSION`. Return the process's presence, and the other columns."""
         can_pin, role, search_path, is_present = row[:4]
         self.pinning_session = StoreSession(self._using, role, search_path) if can_pin else None
-        return (self._listener.channel if is_present else None, *row[4:])
+        return (kept if is_present else None, *row[4:])
 
     def _report_pin(self) -> None:
         """Have an abandoned commit finished, in case that is what keeps an expired lease."""
@@ -242,22 +243,18 @@ class PostgresLocks:
             }
             for number, each in enumerate(requests)
         ]
-        rows = self._run(
-            RENEW, (json.dumps(renewals), self._node), deadline_ms=deadline_ms, urgent=True
-        )
+        params = (json.dumps(renewals), self._node)
+        rows, kept = self._run_attending(RENEW, params, requests, deadline_ms, urgent=True)
         held = {
             number: _parse_lease(lease, requests[number], presence)
-            for presence, number, *lease in map(self._without_session, rows)
+            for presence, number, *lease in (self._without_session(row, kept) for row in rows)
         }
         return [held.get(number) for number in range(len(requests))]
 
-    def report_alive(
-        self, requests: Sequence[LockRequest], *, deadline_ms: int
-    ) -> list[str | None]:
-        process = self._listener.channel
-        grace_ms = max(each.grace_ms or 0 for each in requests)
-        self._run(REPORT_ALIVE, (process, grace_ms), deadline_ms=deadline_ms, urgent=True)
-        return [process] * len(requests)
+    def report_alive(self, requests: Sequence[LockRequest], *, deadline_ms: int) -> list[object]:
+        params = (self._listener.channel, requests[0].grace_ms)
+        _, kept = self._run_attending(REPORT_ALIVE, params, requests, deadline_ms, urgent=True)
+        return [kept] * len(requests)
 
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
@@ -326,6 +323,20 @@ class PostgresLocks:
             sql, params, deadline_ms=deadline_ms or self.deadline_ms, urgent=urgent
         )
 
+    def _run_attending(
+        self,
+        sql: str,
+        params: Params,
+        requests: Sequence[LockRequest],
+        deadline_ms: int | None,
+        *,
+        urgent: bool = False,
+    ) -> tuple[list[Row], KeptSession | None]:
+        """Run a statement that marks its session as this process's, if a request has `grace_ms`."""
+        keeps = any(each.grace_ms for each in requests)
+        deadline_ms = deadline_ms or self.deadline_ms
+        return self._pool.rows_keeping(sql, params, deadline_ms, urgent=urgent, keeps=keeps)
+
     def _info(self, resource: Resource, rows: Sequence[Row]) -> LockInfo:
         claimants = list(_claimants(rows))
         return LockInfo(
@@ -337,7 +348,7 @@ class PostgresLocks:
         )
 
 
-def _parse_lease(columns: Sequence[Any], request: LockRequest, presence: str | None) -> Granted:
+def _parse_lease(columns: Sequence[Any], request: LockRequest, presence: object) -> Granted:
     token, since, until, now, revoked, position = columns
     return Granted(
         token=token,

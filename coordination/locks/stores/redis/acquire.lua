@@ -16,6 +16,7 @@
 --     the string built by `granted_reply`
 --     {'waiting', position from 1, microseconds until the current lease expires, now}
 --     {'busy', microseconds until the current lease expires}
+--     {'missed', microseconds, one of the two above}   a holder may be gone; ask again then
 --     {'over', token}      this request has already finished
 --     {'parties', limit}   the barrier's waiters passed another number; nothing was changed
 --#include prelude.lua
@@ -144,5 +145,5 @@ end
 set_key_expiry(current)
 local left = text(math.max(0, (first_expiry(current) or now + NO_LEASE_MS * 1000) - now))
 local position = redis.call('ZRANK', QUEUE, id)
-if position then return {'waiting', position + 1, left, NOW} end
-return {'busy', left}
+local blocked = position and {'waiting', position + 1, left, NOW} or {'busy', left}
+return second_look_at and {'missed', text(second_look_at - now), blocked} or blocked

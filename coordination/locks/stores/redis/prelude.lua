@@ -6,7 +6,8 @@
 --     KEYS[4] result     string  stored result of this request id, for retries
 --     KEYS[5] events     stream  one entry per event; the id of a grant's entry is its token
 --     KEYS[6] contended  set     "kind name" of each resource that has waiters
---     KEYS[7] alive      zset    channel of a process, scored by the end of its grace period
+--     KEYS[7] alive      zset    channel of a process, scored by the end of its grace period;
+--                                and the marks of `second_look` in gone_holders.lua
 --     ARGV[1] kind
 --     ARGV[2] name
 --     ARGV[3] node       the caller's node, for the history

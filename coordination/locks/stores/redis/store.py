@@ -11,19 +11,22 @@ A released lock is handed directly to the first waiter (FIFO), which must confir
 """
 
 import json
+import time
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from json.encoder import encode_basestring_ascii as quoted
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+from coordination.connections.redis.durability import UNCHECKED, StoreDurability
 from coordination.connections.redis.errors import raise_batch_error
 from coordination.connections.redis.lua import LuaFolder
 from coordination.connections.redis.notifier import RedisNotifier
+from coordination.connections.redis.presence import RedisPresence
 from coordination.connections.redis.store import Argument, Command, RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.kernel.timestamps import from_us
@@ -53,8 +56,7 @@ from coordination.locks.stores.redis.handover import (
     parse_lease,
     seconds_left,
 )
-from coordination.locks.stores.redis.presence import RedisPresence
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 from coordination.runtime.retry import retry_if_unknown
 from coordination.runtime.wakeup import Wakeup
 
@@ -83,7 +85,10 @@ class _ShardHeartbeat(NamedTuple):
 class RedisLocks:
     """Implements `PresenceStore` for Redis."""
 
-    def __init__(self, store: RedisStore, *, node: str) -> None:
+    def __init__(
+        self, store: RedisStore, *, node: str, durability: StoreDurability = UNCHECKED
+    ) -> None:
+        self._durability = durability
         self.alias = store.alias
         self.deadline_ms = store.deadline_ms
         self._store = store
@@ -96,12 +101,12 @@ class RedisLocks:
         }
         self._notifier = RedisNotifier(store, preload=self._scripts["renew"])
         self._raise = store.script(LUA.source("raise_tokens"))
-        report = store.script(LUA.source("report_alive"))
-        self._presence = RedisPresence(store, self._notifier, report)
+        self._presence = RedisPresence(store, self._notifier)
 
     def acquire(
         self, request: LockRequest, *, waiter_ttl_ms: int, deadline_ms: int | None = None
     ) -> AcquireResult:
+        self._durability.verify()
         # Built by hand because the metadata is already JSON.
         requester = (
             f'{{"owner":{quoted(request.owner)},"context":{quoted(request.context)},'
@@ -110,7 +115,8 @@ class RedisLocks:
         presence = self._known_presence(request)
         if presence is None and request.grace_ms is not None:
             (presence,), deadline_ms = self._establish_presence([request], deadline_ms)
-        reply = self._run(
+        send = partial(
+            self._run,
             "acquire",
             request.resource,
             request.id,
@@ -124,8 +130,12 @@ class RedisLocks:
             requester,
             *_grace_arguments(request, presence),
             result_ttl_ms=request.result_ttl_ms,
-            deadline_ms=deadline_ms,
         )
+        reply = send(deadline_ms=deadline_ms)
+        if reply[0] == b"missed":  # even a caller that does not wait gets a dead holder's lock
+            time.sleep(int(reply[1]) / 1_000_000)
+            reply = reply[2] if deadlines.is_over() else send(deadline_ms=deadline_ms)
+            reply = reply[2] if reply[0] == b"missed" else reply
         if (held := parse_lease(reply, presence)) is not None:
             return held
         match reply[0]:
@@ -168,13 +178,11 @@ class RedisLocks:
             for reply, presence in zip(replies, presences, strict=True)
         ]
 
-    def report_alive(
-        self, requests: Sequence[LockRequest], *, deadline_ms: int
-    ) -> list[str | None]:
+    def report_alive(self, requests: Sequence[LockRequest], *, deadline_ms: int) -> list[object]:
         """Call one Lua script for each shard."""
         keys = [_alive_key(each) for each in requests]
         shards = list(set(keys))
-        grace_ms = max(each.grace_ms or 0 for each in requests)
+        grace_ms = requests[0].grace_ms or 0
         presences = self._presence.report(shards, grace_ms=grace_ms, deadline_ms=deadline_ms)
         by_key = dict(zip(shards, presences, strict=True))
         return [by_key[key] for key in keys]
@@ -349,6 +357,7 @@ def shard_prefix(number: int) -> str:
 
 
 _SHARDS = tuple(shard_prefix(number) for number in range(SHARDS))
+_ALIVE_KEYS = tuple(f"{shard}alive" for shard in _SHARDS)
 
 
 @lru_cache(maxsize=4096)
@@ -365,7 +374,7 @@ def keys_of(resource: Resource) -> tuple[str, ...]:
 
 
 def _alive_key(request: LockRequest) -> str:
-    return keys_of(request.resource)[-1]
+    return _ALIVE_KEYS[shard_of(request.resource.name)]
 
 
 def _grace_arguments(request: LockRequest, presence: str | None) -> tuple[Argument, ...]:

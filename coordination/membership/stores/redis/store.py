@@ -1,7 +1,7 @@
 """Stores the members of hash rings in Redis.
 
 Each member has a lease that is timed by the Redis server's clock. One Lua script renews leases and
-removes expired members.
+removes expired members. A member whose process is still connected stays as long as a lock would.
 """
 
 import json
@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from coordination.connections.redis.lua import LuaFolder
+from coordination.connections.redis.notifier import RedisNotifier
+from coordination.connections.redis.presence import RedisPresence
 from coordination.connections.redis.store import RedisStore
 from coordination.membership.core.types import HeartbeatReply, Member, MemberSnapshot
 from coordination.runtime import clock
@@ -28,7 +30,10 @@ class RedisMemberStore:
     Always "never" for Redis, where a member's lease stays valid without a connection.
     """
 
-    def __init__(self, store: RedisStore) -> None:
+    def __init__(self, store: RedisStore, *, connected_ms: int) -> None:
+        """`connected_ms` is how long a silent member stays while its process is connected."""
+        self._connected_ms = connected_ms
+        self._presence = RedisPresence(store, RedisNotifier(store))
         self.alias = store.alias
         self.deadline_ms = store.deadline_ms
         self._store = store
@@ -40,9 +45,15 @@ class RedisMemberStore:
         if me is None:
             return self._run("read", ring, known_epoch, deadline_ms=deadline_ms)
         details = f"{me.weight} {json.dumps(dict(me.data), separators=(',', ':'))}"
-        return self._run(
-            "renew", ring, known_epoch, me.name, me.id, details, deadline_ms=deadline_ms
+        key, started = _key(ring, "members"), clock.monotonic()
+        presence = self._presence.known(key) or self._presence.establish(
+            key, until=started + deadline_ms / 2000
         )
+        extra_us = max(0, self._connected_ms - self.lease_ms) * 1000
+        stays = "" if presence is None else f"{extra_us} {presence.partition(' ')[2]}"
+        left_ms = max(1, deadline_ms - int((clock.monotonic() - started) * 1000))
+        member = (me.name, me.id, details, stays)
+        return self._run("renew", ring, known_epoch, *member, deadline_ms=left_ms)
 
     def leave(self, ring: str, me: Member, *, deadline_ms: int) -> None:
         self._run("leave", ring, 0, me.name, me.id, deadline_ms=deadline_ms)
@@ -61,12 +72,16 @@ class RedisMemberStore:
     def _run(
         self, operation: str, ring: str, known_epoch: int, *member: str, deadline_ms: int
     ) -> HeartbeatReply:
-        keys = [f"concord:{{ring-{ring}}}:{suffix}" for suffix in ("members", "epoch")]
+        keys = [_key(ring, suffix) for suffix in ("members", "epoch", "presences")]
         arguments: list[str | int] = [operation, self.lease_ms * 1000, known_epoch, *member]
         is_member, *changes = self._heartbeat(keys, arguments, deadline_ms=deadline_ms)
         return HeartbeatReply(
             is_member=is_member == 1, snapshot=_parse_snapshot(*changes) if changes else None
         )
+
+
+def _key(ring: str, suffix: str) -> str:
+    return f"concord:{{ring-{ring}}}:{suffix}"
 
 
 def _parse_snapshot(epoch: bytes, *flat: bytes) -> MemberSnapshot:

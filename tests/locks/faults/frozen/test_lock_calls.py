@@ -17,10 +17,12 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
+BRIEF_S = DEADLINE_S / 2
+"""With a longer `wait`, a call would keep trying."""
 CALLS: dict[str, Callable[[Grant], object]] = {
-    "acquire": lambda _: lock("a", renew=False).acquire(),
+    "acquire": lambda _: lock("a", renew=False).acquire(wait=BRIEF_S),
     "try": lambda _: lock("a", renew=False).acquire(wait=0),
-    "aacquire": lambda _: async_to_sync(lock("a", renew=False).aacquire)(),
+    "aacquire": lambda _: async_to_sync(lock("a", renew=False).aacquire)(BRIEF_S),
     "renew": lambda grant: grant.renew(),
     "arenew": lambda grant: async_to_sync(grant.arenew)(),
     "release": lambda grant: grant.release(),
@@ -28,9 +30,9 @@ CALLS: dict[str, Callable[[Grant], object]] = {
     "info": lambda _: lock("a").info(),
     "force_release": lambda _: lock.force_release("a", reason="stuck", actor="operator"),
     "request_revoke": lambda _: lock.request_revoke("a", reason="stuck", actor="operator"),
-    "multilock": lambda _: multilock("a", "b", renew=False).acquire(),
-    "semaphore": lambda _: semaphore("a", permits=2).acquire(),
-    "barrier": lambda _: barrier("a", parties=2).wait(wait=20),
+    "multilock": lambda _: multilock("a", "b", renew=False).acquire(wait=BRIEF_S),
+    "semaphore": lambda _: semaphore("a", permits=2).acquire(wait=BRIEF_S),
+    "barrier": lambda _: barrier("a", parties=2).wait(wait=BRIEF_S),
     "contended": lambda _: lock_store("own").contended(),
     "highest_token": lambda _: lock_store("own").highest_token(),
     "raise_tokens": lambda _: lock_store("own").raise_tokens(2**52),

@@ -134,7 +134,7 @@ def test_missing_argument_raises_in_the_caller() -> None:
 @pytest.mark.parametrize(
     ("call", "code", "words"),
     [
-        (lambda: tasks.acquire("a*", op_id="1"), "invalid_name", "lock name"),
+        (lambda: tasks.acquire(None, op_id="1"), "invalid_name", "lock name"),
         (lambda: tasks.acquire("a", op_id=""), "invalid_name", "op_id '' is empty"),
         (lambda: tasks.acquire("a", op_id="\x00"), "invalid_name", "unprintable"),
         (lambda: tasks.acquire("a", op_id="1", timeout=3), "invalid_argument", "no timeout="),

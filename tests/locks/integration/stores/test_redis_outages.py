@@ -10,7 +10,7 @@ import pytest
 
 from coordination import lock, multilock
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
-from coordination.locks.client import outages, thread_pool
+from coordination.locks.client import thread_pool
 from coordination.locks.client.grant import Grant
 from tests.support.connections.own_redis import OwnRedis, as_only_store
 from tests.support.deadlines import SHORT_S, short_deadline, within
@@ -171,20 +171,6 @@ def test_new_request_during_an_outage_fails_at_once(own: OwnRedis) -> None:
     own.kill()
     with within(SHORT_S), pytest.raises(StoreUnavailable):
         lock("a", wait=20).acquire()
-    own.start()
-
-
-def test_unlimited_wait_fails_after_the_maximum_outage(
-    own: OwnRedis, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(outages, "MAX_OUTAGE_S", 0.5)
-    held(lock("a", renew=False).acquire())
-    with ThreadPoolExecutor(1) as thread:
-        waiter = thread.submit(lock("a", wait=None).acquire)
-        until(lambda: len(lock("a").info().waiters) == 1)
-        own.kill()
-        with pytest.raises((OutcomeUnknown, StoreUnavailable)):
-            waiter.result(20)
     own.start()
 
 

@@ -1,6 +1,6 @@
 """Shows Redis that this process exists, with one idle Pub/Sub connection to each primary.
 
-A Lua script cannot list clients, but it can count a channel's subscribers. `gone_holders.lua` does.
+A Lua script cannot list clients, but it can count a channel's subscribers. `presence.lua` does.
 """
 
 import weakref
@@ -9,14 +9,15 @@ from collections.abc import Sequence
 from coordination import runtime
 from coordination.connections.redis.connection import RedisSubscription
 from coordination.connections.redis.errors import is_rejection
+from coordination.connections.redis.lua import SHARED_LUA
 from coordination.connections.redis.notifier import RedisNotifier
-from coordination.connections.redis.store import RedisStore, Script
+from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock, deadlines
 from coordination.runtime.semaphore import SignalSafeSemaphore
 
 SUFFIX = ":alive"
-"""What follows the name of the process's notification channel. `gone_holders.lua` has it too."""
+"""What follows the name of the process's notification channel. `presence.lua` has it too."""
 CHECK_EVERY_S = 0.05
 """How long a subscription counts as open without a system call. No safety depends on that."""
 UNSUPPORTED_RETRY_S = 60.0
@@ -26,10 +27,10 @@ UNSUPPORTED_RETRY_S = 60.0
 class RedisPresence:
     """This process's subscriptions. A *presence* is "<server's run id> <notification channel>"."""
 
-    def __init__(self, store: RedisStore, notifier: RedisNotifier, report: Script) -> None:
+    def __init__(self, store: RedisStore, notifier: RedisNotifier) -> None:
         self._store = store
         self._notifier = notifier
-        self._report = report
+        self._report = store.script(SHARED_LUA.source("report_alive"))
         self._subscriptions: dict[str, RedisSubscription] = {}
         """By presence."""
         weakref.finalize(self, _close, self._subscriptions).atexit = False
@@ -39,13 +40,13 @@ class RedisPresence:
     def _reset(self) -> None:
         _close(self._subscriptions)  # safe after a fork: the child sends nothing
         self._presences: dict[str | None, str] = {}
-        """By the key of a shard, or by None outside a cluster."""
+        """By the key that selects the server, or by None outside a cluster."""
         self._open_until: dict[str, float] = {}
         self._turn = SignalSafeSemaphore(1)
         self._retry_at = 0.0
 
     def known(self, key: str) -> str | None:
-        """Return the presence on the server of a shard's `alive` key, if it is still connected."""
+        """Return the presence on the server that holds `key`, if it is still connected."""
         runtime.check_fork()
         presence, now = self._presences.get(self._route(key), ""), clock.monotonic()
         if now < self._open_until.get(presence, 0.0):
@@ -70,15 +71,15 @@ class RedisPresence:
         finally:
             self._turn.release()
 
-    def report(self, keys: Sequence[str], *, grace_ms: int, deadline_ms: int) -> list[str | None]:
-        """Restart the grace period in these shards, and return the presence in each."""
+    def report(self, keys: Sequence[str], *, grace_ms: int, deadline_ms: int) -> list[object]:
+        """Restart the grace period in these shards, and return the presence or error of each."""
         until = clock.monotonic() + deadline_ms / 1000
         arguments = (self._notifier.channel, grace_ms)
         replies = self._report.many([((key,), arguments) for key in keys], deadline_ms=deadline_ms)
-        presences: list[str | None] = []
+        presences: list[object] = []
         for key, reply in zip(keys, replies, strict=True):
             if isinstance(reply, CoordinationError):
-                presences.append(None)
+                presences.append(reply)
             elif reply and reply.decode() == self.known(key):
                 presences.append(reply.decode())
             else:  # the server has restarted, or the connection has ended there
